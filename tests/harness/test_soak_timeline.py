@@ -77,11 +77,12 @@ def test_a_failure_that_is_logged_again_keeps_its_time():
     [
         (Put(b"k"), Result(2), True),
         (Put(b"k"), Error(14, "unavailable"), False),
-        (Delete(b"k"), Result(2), False),
-        (Delete(b"k"), Result(2, total=1), True),
+        (Delete(b"k"), Result(2), True),
+        (Range(b"k"), Result(2, total=1), False),
         (Txn(success=[Put(b"k")], failure=[Range(b"k")]), Result(2, succeeded=True, results=(Result(2),)), True),
-        (Txn(success=[Put(b"k")], failure=[Range(b"k")]), Result(2, results=(Result(2, total=1),)), False),
+        (Txn(success=[Put(b"k")], failure=[Range(b"k")]), Result(2, results=(Result(2, total=1),)), True),
+        (Txn(success=[Txn(success=[Range(b"k")])]), Result(2, succeeded=True), False),
     ],
 )
-def test_only_an_etcd_call_that_has_changed_a_key_ends_a_pause(request_, outcome, has_written):
+def test_only_an_etcd_call_that_was_committed_ends_a_pause(request_, outcome, has_written):
     assert Call(request_, "n1", 0.0, 1.0, outcome).has_written == has_written

@@ -59,8 +59,8 @@ class Call(NamedTuple):
 
     @property
     def has_written(self) -> bool:
-        """Whether the answer shows that the call has changed a key."""
-        return isinstance(self.outcome, Result) and _has_written(self.request, self.outcome)
+        """Whether the answer shows that the call was committed to the log, even if it has changed no key."""
+        return self.succeeded and _is_write(self.request)
 
     @property
     def is_unknown(self) -> bool:
@@ -75,10 +75,10 @@ class Call(NamedTuple):
         return not self.is_unknown and self.outcome not in NOT_EXECUTED
 
 
-def _has_written(request: Request, result: Result) -> bool:
+def _is_write(request: Request) -> bool:
     if isinstance(request, Txn):
-        return any(map(_has_written, request.success if result.succeeded else request.failure, result.results))
-    return isinstance(request, Put) or (isinstance(request, Delete) and result.total > 0)
+        return any(map(_is_write, (*request.success, *request.failure)))
+    return isinstance(request, Put | Delete | Grant | Revoke)
 
 
 class Watched(NamedTuple):

@@ -13,6 +13,7 @@ import asyncio
 import json
 import signal
 import sys
+import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -150,10 +151,14 @@ class Applications:
         async with aio.Client(self._endpoints) as food:
             while True:
                 try:
+                    began = time.monotonic()
                     async with food.lease(TTL_S) as lease, food.lock(LOCK, lease, name) as term:
+                        self.record("acknowledged", began, time.monotonic())
                         self.record("term", term.token)
                         for _ in range(WRITES):
+                            began = time.monotonic()
                             revision = await food.put(FENCED, str(term.token), only_if=term)
+                            self.record("acknowledged", began, time.monotonic())
                             self.record("fenced", term.token, revision)
                             await asyncio.sleep(PAUSE_S)
                 except FoodError:

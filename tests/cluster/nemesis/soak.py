@@ -139,7 +139,7 @@ class Soak:
         self.stop = False  # if set, the present round is the last
         self.keep_going = False  # after a broken promise, if the cluster has recovered
         self._samples: list[service.Sample] = []  # of this round
-        self._other_writes: list[timeline.Span] = []  # acknowledged to etcd's load or a local writer, in monotonic time
+        self._other_writes: list[timeline.Span] = []  # acknowledged to others than food's load, in monotonic time
         self._rows: dict[tuple[int, int], timeline.Row] = {}  # of `foodctl history`, which keeps only the last ones
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
@@ -538,7 +538,9 @@ class Soak:
         report = self.report
         report.verdict = check_loads(running)
         found = read_history(running.path)[0]
-        report.observed = applications.check_records(map(json.loads, observed.read_text().splitlines()), changed(found))
+        records = [*map(json.loads, observed.read_text().splitlines())]
+        report.observed = applications.check_records(records, changed(found))
+        self._other_writes += [(row[1], row[2]) for row in records if row[0] == "acknowledged"]
         touches = found.touches
         report.touches = Counter(touch.op for touch in touches)
         report.keys = len({key for touch in touches for key in touch.key.split()})
@@ -560,8 +562,8 @@ class Soak:
     def _check_timeline(self, found: History) -> None:
         self._read_timeline()
         offset = time.time() - time.monotonic()
-        changes = [*found.writes, *(touch for touch in found.touches if touch.changes)]
-        writes = [(one.start + offset, one.end + offset) for one in changes if one.outcome == "ack"]
+        sent = [*found.writes, *(touch for touch in found.touches if touch.op != "get")]
+        writes = [(one.start + offset, one.end + offset) for one in sent if one.outcome in ("ack", "compare")]
         writes += [(start + offset, end + offset) for start, end in self._other_writes]
         lines: list[timeline.Line] = []
         for node, log in product(self.cluster.hosts, (FOOD_LOG, PACEMAKER_LOG)):
