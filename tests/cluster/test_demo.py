@@ -1,4 +1,4 @@
-"""Tests deploy/demo, the README's first command."""
+"""Tests deploy/demo, which the README shows."""
 
 import json
 import subprocess
