@@ -54,6 +54,7 @@ SAMPLE_OPTIONS = {"no-quorum-policy": "stop", "stop-all-resources": "false", "st
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with new_cluster("pcs-commands", 2, tmp_path_factory.mktemp("pcs")) as cluster:
         cluster.create()
+        cluster.operator("pcs", "resource", "create", "app", "ocf:pacemaker:Dummy", "--disabled")
         agent = (layout.PACKAGE / "guest" / "fence_lab").read_text()
         agent = agent.replace("<parameters>", f"<parameters>{IPMI_PARAMETERS}")
         cluster.lab.run("n1", ["install", "/dev/stdin", "/usr/sbin/fence_ipmilan"], input=agent)

@@ -135,6 +135,7 @@ PLACEHOLDERS = {
     "PEER": "n2",
     "RESOURCE": "plain",
     "debug-*": "debug-stop",
+    "systemd:myapp": "ocf:pacemaker:Dummy",
 }
 # For a variable after `NAME=`.
 VALUES = {"consensus": "600", "food_mailer": "text", "monitor_hook": "200", "node": "n2", "pcmk_delay_base": "n1"}
