@@ -35,7 +35,8 @@ from food.shared.wire.roles import DEMOTED
 IDLE_PAUSES_APART_MS = 60_000
 IDLE_ROWS_MAX = 3
 ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row does not explain that row
-LATE_ANSWER_MS_MAX = 30_000  # except for a failure that preceded the row, because Pacemaker keeps its time
+# A later answer can still show a failure that preceded the row, because Pacemaker records the time of each failure.
+LATE_ANSWER_MS_MAX = 30_000
 ASK_AGAIN_MS = 3_500  # on a busy node, a question to Pacemaker can time out
 DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
 REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
@@ -68,7 +69,7 @@ class TimelineRecorder:
         self._unwritten: dict[tuple[int, int], Event] = {}
         self._unapplied: list[Event] = []
         self._written_index = 0  # of the last row's entry
-        self._repeated_for_index = 0  # of the last snapshot after which the rows were appended again
+        self._repeated_for_index = 0  # the log index of the last snapshot after which the rows were appended again
         self._idle_index = 0  # while the log ends here, it has only rows since the last pause
         self._paused_ms = 0  # when that pause ended
         self._idle_pauses_ms: list[int] = []  # the pauses of the current series that have a row
@@ -314,6 +315,7 @@ class TimelineRecorder:
         for node in nodes:
             match reasons.get(action, {}).get(node.lower()):
                 case [str(cause), str(detail), int(from_s), int(until_s)] if from_s < began_s < until_s:
+                    # Both times are whole seconds, so the failure may seem to be one second later than it was.
                     is_earlier_failure = cause == Cause.RESOURCE_FAILED and from_s + FAILURE_LAG_S <= began_s + 1
                     if is_earlier_failure or not needs_failure:
                         return Reason(cause, node, detail)
