@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from food.etcd_snapshot.records import varint
-from food.gateway.proto.key_values import KeyValues, LongList, encode_key_values, to_json_key_value
+from food.gateway.proto.key_values import GetResponses, KeyValues, PagedKeyValues, encode_key_values, to_json_key_value
 from food.shared.wire.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Row
 
 Message = dict[str, Any]
@@ -426,10 +426,10 @@ def _encode(schema: Schema, message: Message, parts: list[bytes]) -> int:
         field = by_name[name]
         if kind is int or kind is bool:
             encoded = field.tag + _varint(value)
-        elif kind is KeyValues or kind is LongList:
-            key_values = value.encoded(field.tag)
-            parts += key_values
-            size += sum(map(len, key_values))
+        elif kind is KeyValues or kind is PagedKeyValues or kind is GetResponses:
+            items = value.encoded(field.tag)
+            parts += items
+            size += sum(map(len, items))
             continue
         elif name == "header":
             header = _header(**value)
@@ -563,7 +563,7 @@ def to_json(schema: Schema, message: Message) -> Message:
         field = schema.by_name[name]
         if not field.repeated:
             found[name] = field.shape(value)
-        elif kind is KeyValues or kind is LongList:
+        elif kind is KeyValues or kind is PagedKeyValues:
             found[name] = value.to_json()
         else:
             found[name] = _list_to_json(field, value)

@@ -6,7 +6,7 @@ from support.columns import to_columns
 from support.long import SEED
 
 from food.gateway.proto import key_values
-from food.gateway.proto.key_values import KeyValues, LongList
+from food.gateway.proto.key_values import GetResponses, KeyValues, PagedKeyValues
 from food.gateway.proto.messages import SCHEMAS, encode, to_json
 
 RANGE = SCHEMAS["RangeResponse"]
@@ -31,14 +31,23 @@ def test_rows_are_encoded_as_messages_are():
 def test_pages_of_columns_are_encoded_as_their_rows_are():
     r = Random(SEED)
     for _ in range(100):
-        first, *later = [[some_row(r) for _ in range(r.randrange(4))] for _ in range(3)]
-        later[0].append([b"key", b"", 1, 1, 1, -(2**63)])  # a lease's ID may be negative
-        quick, plain = LongList(first), KeyValues([*first, *later[0], *later[1]])
-        for rows in later:
+        pages = [[some_row(r) for _ in range(r.randrange(4))] for _ in range(3)]
+        pages[1].append([b"key", b"", 1, 1, 1, -(2**63)])  # a lease's ID may be negative
+        quick, plain = PagedKeyValues(), KeyValues([row for rows in pages for row in rows])
+        for rows in pages:
             quick.encode_new_pages()
             quick.pages.append(to_columns(rows))
         assert len(quick) == len(plain) and encode(RANGE, {"kvs": quick}) == encode(RANGE, {"kvs": [*plain]})
         assert to_json(RANGE, {"kvs": quick}) == to_json(RANGE, {"kvs": [*plain]}) and len(quick) == len(plain)
+
+
+def test_the_responses_to_gets_are_encoded_as_messages_are():
+    r, schema = Random(SEED), SCHEMAS["TxnResponse"]
+    for _ in range(300):
+        rows = [r.choice([some_row(r), None]) for _ in range(r.randrange(1, 5))]
+        responses = GetResponses(r.choice([0, 1, 127, 128, 2**63 - 1]), rows)
+        quick, plain = {"responses": responses}, {"responses": [*responses]}
+        assert encode(schema, quick) == encode(schema, plain) and to_json(schema, quick) == to_json(schema, plain)
 
 
 def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch):

@@ -12,8 +12,8 @@ from food.client.retry import KEY_BYTES_MAX
 from food.gateway.api import Api
 from food.gateway.backend import batched_gets as gets
 from food.gateway.backend import daemons
+from food.gateway.proto.key_values import get_response
 from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_get, encode_put
-from food.gateway.services.kv import get_response
 from food.gateway.transport import frames, grpc_calls
 from food.gateway.transport.http2_streams import FLUSH_BYTES
 

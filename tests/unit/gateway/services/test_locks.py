@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -64,7 +65,7 @@ async def test_waiter_cancelled_at_last_moment_leaves_queue(locks: Locks, state:
     read, last_read = state.read, asyncio.Event()
 
     async def stand_still(op: str, *args: Any, stale: bool = False) -> Any:
-        if args[:1] == (b"l/1",):
+        if not last_read.is_set():
             last_read.set()
             await asyncio.Event().wait()
         return await read(op, *args, stale=stale)
@@ -88,6 +89,26 @@ async def test_waiter_that_cancels_or_loses_its_lease_leaves_queue(locks: Locks,
     await locks.unlock({"key": first["key"]})
     with pytest.raises(EtcdError, match="session is expired"):
         await third
+
+
+@with_locks
+async def test_a_free_lock_takes_one_read_and_a_handover_one_more(locks, state):
+    state.read = mock.Mock(wraps=state.read)
+    waiter = await holder_and_waiter(locks, state)
+    assert state.read.call_count == 2
+    await locks.unlock({"key": b"l/1"})
+    assert (await waiter)["key"] == b"l/2" and state.read.call_count == 3
+
+
+@with_locks
+async def test_waiter_does_not_take_a_later_key_of_the_same_name_for_its_own(locks, state):
+    waiter = await holder_and_waiter(locks, state)
+    await state.write("del", b"l/2")
+    await state.write("put", b"l/2", b"")
+    await locks.unlock({"key": b"l/1"})
+    with pytest.raises(EtcdError, match="session is expired"):
+        await waiter
+    assert [*state.state.rows] == [b"l/2"]
 
 
 @with_locks
@@ -237,14 +258,15 @@ async def test_immediately_cancelled_call_leaves_no_key_but_keeps_held_lock(lock
 
 @contextmanager
 def outage(locks, state):
-    """Fail all reads and writes with "no leader", and yield a list that collects the refused operations."""
+    """Fail all reads and writes with "no leader", and yield a list that collects "read" or "write" for each."""
     refused = []
 
-    async def refuse(op, *_, **__):
-        refused.append(op)
+    async def refuse(kind, *_, **__):
+        refused.append(kind)
         raise EtcdError(*NO_LEADER)
 
-    with mock.patch.multiple(state, read=refuse, write=refuse), mock.patch.object(locks_module, "RETRY_S", 0.001):
+    refusals = {kind: partial(refuse, kind) for kind in ("read", "write")}
+    with mock.patch.multiple(state, **refusals), mock.patch.object(locks_module, "RETRY_S", 0.001):
         locks._watches.feed.end_all(EtcdError(*STOPPED))
         yield refused
 
@@ -262,7 +284,7 @@ async def test_waiters_outlast_a_failover_and_keep_their_places(locks, state):
     second = await holder_and_waiter(locks, state)
     with outage(locks, state) as refused:
         third = asyncio.create_task(locks.campaign({"name": b"l", "lease": 3, "value": b"came meanwhile"}))
-        await until(lambda: refused.count("rows") > 3 and refused.count("txn") > 3)
+        await until(lambda: refused.count("read") > 3 and refused.count("write") > 3)
     await has_keys(state, 3)
     await locks.unlock({"key": b"l/1"})
     assert (await second)["key"] == b"l/2" and not third.done()
@@ -275,7 +297,7 @@ async def test_waiter_cancelled_during_outage_leaves_queue_afterwards(locks, sta
     waiter = await holder_and_waiter(locks, state)
     with outage(locks, state) as refused:
         waiter.cancel()
-        await until(lambda: refused.count("txn") > 3)
+        await until(lambda: refused.count("write") > 3)
     await has_keys(state, 1)
 
 
