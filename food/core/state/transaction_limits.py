@@ -34,6 +34,8 @@ def check_chosen(state: State, chosen: Chosen, rows: TransactionRows) -> None:
     for op in steps:
         if op[0] == "refuse":  # only now, because etcd reports a missing key or lease first
             raise InvalidCommand("refused", op[1])
+    if _is_plainly_within_limits(state, steps):
+        return
     dry_run = DryRun(state, rows)
     for name, *args in steps:
         if name == "put":
@@ -56,6 +58,25 @@ def _check_what_puts_need(state: State, steps: Iterable[list[Any]], rows: Transa
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 state.check_lease(lease, 0)
+
+
+def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
+    """Return whether the steps read nothing, and stay within the limits even if no key counts only once.
+
+    That is true of most transactions, whose dry run would take as long as their execution.
+    """
+    changed_keys = 0
+    for op in steps:
+        if op[0] == "del":
+            changed_keys += state.count(*span(op[1:]))
+        elif op[0] == "put" and op[2] is not None:
+            changed_keys += 1
+            lease = op[3]
+            if lease and len(state.leases[lease].keys) + len(steps) > transaction.LEASE_KEYS_MAX:
+                return False
+        else:
+            return False
+    return changed_keys <= transaction.CHANGED_KEYS_MAX
 
 
 class DryRun:
