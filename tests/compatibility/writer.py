@@ -1036,6 +1036,53 @@ def backup_record(sample):
     write_fields(sample / "backup-record.json", {"name": record.property_name, "value": record.format()})
 
 
+# --- From 0.11.0 on ---
+
+
+def timeline(sample):
+    """Write a row of the timeline into a store and as a node attribute, and the file of a daemon that was stopped."""
+    from food.conditions.timeline import Cause, Event, EventKind, format_attribute
+    from food.core.raft.messages import LastRun
+    from food.core.raft.ready import Save
+    from food.daemon.timeline.last_run import LastRunFile
+
+    now_ms = 1000 * NOW_S
+    row = Event(
+        1, "n1", "", "", now_ms, 0, 2, 3, EventKind.ALONE, Cause.UNFIT, "n2", "slow_disk", 1_500, True, 9_000, 7
+    )
+    write_fields(sample / "timeline.json", {"attribute": format_attribute([row]), "row": row._asdict()})
+    with scrubbed_node() as node:
+        node.save(Save(commit=node.local.commit, promotions=(row,)))
+        compress_store(node.store.path.parent, sample / "timeline")
+    LastRunFile(sample, sample).save(LastRun(Cause.STOPPED, now_ms, Cause.REQUESTED))
+
+
+def recorded_cib(sample):
+    """Write a CIB whose clone has had data, and in which n2 has recorded a scheduled backup at NOW_S."""
+    from food.foodctl.backups.schedule_record import ScheduleRecord
+    from food.guardian.controllers.clone_record import set_clone_record
+    from food.pacemaker import cli
+    from food.pacemaker.tools import Instance
+
+    gated_cib(sample)
+    environment = cli.environment() | {"CIB_file": str(sample / "cib.xml")}
+    with mock.patch.object(cli, "environment", return_value=environment):
+        cli.run(*set_clone_record(Instance("food"), "food-clone"))
+        ScheduleRecord("food-clone", "n2", NOW_S, 26, True).store()
+
+
+def poll_reply_with_last_run(sample):
+    """Write the frame of a poll reply with made-up values in the fields that 0.11.0 has added."""
+    from food.core.raft.messages import LastRun
+    from food.daemon.net.wire import decode, encode
+
+    poll_reply(sample)
+    path = sample / "poll-reply"
+    cluster, sender, reply = decode(path.read_bytes())
+    runs = {"last_run": LastRun("crashed", 1), "last_service": LastRun("stopped", 2, "requested")}
+    path.write_bytes(encode(cluster, sender, reply._replace(**runs, is_watched=True)))
+
+
 if __name__ == "__main__":
     for step in sys.argv[2:]:
         globals()[step](Path(sys.argv[1]))
