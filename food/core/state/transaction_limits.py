@@ -61,7 +61,7 @@ def _check_what_puts_need(state: State, steps: Iterable[list[Any]], rows: Transa
 
 
 def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
-    """Return whether the steps read nothing, and stay within the limits even if no key counts only once.
+    """Return whether the steps only delete keys and put new values, and an upper bound keeps them within the limits.
 
     That is true of most transactions, whose dry run would take as long as their execution.
     """
@@ -76,7 +76,9 @@ def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
                 return False
         else:
             return False
-    return changed_keys <= transaction.CHANGED_KEYS_MAX
+        if changed_keys > transaction.CHANGED_KEYS_MAX:  # salvage counts on disk, so it must stop early
+            return False
+    return True
 
 
 class DryRun:

@@ -17,7 +17,13 @@ from functools import lru_cache, partial
 from typing import Any
 
 from food.etcd_snapshot.records import varint
-from food.gateway.proto.key_values import GetResponses, KeyValues, PagedKeyValues, encode_key_values, to_json_key_value
+from food.gateway.proto.key_values import (
+    KeyValues,
+    PagedKeyValues,
+    ResponsesToGets,
+    encode_key_values,
+    to_json_key_value,
+)
 from food.shared.wire.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Row
 
 Message = dict[str, Any]
@@ -426,7 +432,7 @@ def _encode(schema: Schema, message: Message, parts: list[bytes]) -> int:
         field = by_name[name]
         if kind is int or kind is bool:
             encoded = field.tag + _varint(value)
-        elif kind is KeyValues or kind is PagedKeyValues or kind is GetResponses:
+        elif kind is KeyValues or kind is PagedKeyValues or kind is ResponsesToGets:
             items = value.encoded(field.tag)
             parts += items
             size += sum(map(len, items))

@@ -245,20 +245,19 @@ class Locks:
         if not done["succeeded"]:  # this lease is in the queue already, or holds the lock
             created, to_delete = done["responses"][0]["response_range"]["kvs"][0]["create_revision"], 0
         try:
-            while True:
-                place = await retry_during_outage(lambda: self._read_place(name, key, created))
-                if not place["succeeded"] or not (before := place["responses"][0]["response_range"]["kvs"]):
-                    break
+            while (before := await retry_during_outage(lambda: self._last_before(name, created)))["kvs"]:
                 to_delete = written
-                await self._wait_for_deletion(before[0]["key"], place["header"]["revision"])
+                await self._wait_for_deletion(before["kvs"][0]["key"], before["header"]["revision"])
+            own = await retry_during_outage(lambda: self._kv.range(message("RangeRequest", key=key)))
         except asyncio.CancelledError:  # the client has left, so its key must not block the queue
             self._clean_up(self._remove(key, to_delete))
             raise
         except EtcdError:  # remove the key before failing: the client may retry at once, and would find it
             await asyncio.wait([self._clean_up(self._remove(key, to_delete))], timeout=TIMEOUT_S)
             raise
-        refuse_if(not place["succeeded"], EXPIRED)
-        return place["header"], {"name": name, "key": key, "rev": created, "lease": lease}
+        if not own["kvs"] or own["kvs"][0]["create_revision"] != created:
+            raise EtcdError(*EXPIRED)
+        return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
 
     async def _join(self, request: Message, key: bytes) -> Message:
         """Run the transaction `request`, which adds `key` to a lock's queue of waiters, and return its response.
@@ -309,12 +308,9 @@ class Locks:
         task.add_done_callback(self._clean_ups.discard)
         return task
 
-    async def _read_place(self, name: bytes, key: bytes, created: int) -> Message:
-        """Run a transaction that succeeds if `key` is still in the queue, and then lists the last key before it."""
-        is_queued = message("Compare", key=key, target=CREATION, create_revision=created)
+    async def _last_before(self, name: bytes, created: int) -> Message:
         last = {"sort_order": DESCEND, "sort_target": BY_CREATION, "limit": 1, "max_create_revision": created - 1}
-        last_before = {"request_range": message("RangeRequest", **queue(name), **last, keys_only=True)}
-        return await self._kv.txn(message("TxnRequest", compare=[is_queued], success=[last_before]))
+        return await self._kv.range(message("RangeRequest", **queue(name), **last))
 
     async def _wait_for_deletion(self, key: bytes, revision: int) -> None:
         """Wait until `key` is deleted after `revision`. Also return if a deletion may have been missed."""

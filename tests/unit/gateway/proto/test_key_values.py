@@ -6,7 +6,7 @@ from support.columns import to_columns
 from support.long import SEED
 
 from food.gateway.proto import key_values
-from food.gateway.proto.key_values import GetResponses, KeyValues, PagedKeyValues
+from food.gateway.proto.key_values import KeyValues, PagedKeyValues, ResponsesToGets
 from food.gateway.proto.messages import SCHEMAS, encode, to_json
 
 RANGE = SCHEMAS["RangeResponse"]
@@ -45,7 +45,7 @@ def test_the_responses_to_gets_are_encoded_as_messages_are():
     r, schema = Random(SEED), SCHEMAS["TxnResponse"]
     for _ in range(300):
         rows = [r.choice([some_row(r), None]) for _ in range(r.randrange(1, 5))]
-        responses = GetResponses(r.choice([0, 1, 127, 128, 2**63 - 1]), rows)
+        responses = ResponsesToGets(r.choice([0, 1, 127, 128, 2**63 - 1]), rows)
         quick, plain = {"responses": responses}, {"responses": [*responses]}
         assert encode(schema, quick) == encode(schema, plain) and to_json(schema, quick) == to_json(schema, plain)
 

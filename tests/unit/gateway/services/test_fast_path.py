@@ -12,7 +12,7 @@ from food.client.retry import KEY_BYTES_MAX
 from food.gateway.api import Api
 from food.gateway.backend import batched_gets as gets
 from food.gateway.backend import daemons
-from food.gateway.proto.key_values import get_response
+from food.gateway.proto.key_values import response_to_get
 from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_get, encode_put
 from food.gateway.transport import frames, grpc_calls
 from food.gateway.transport.http2_streams import FLUSH_BYTES
@@ -117,7 +117,7 @@ async def test_the_deletion_of_one_key_needs_no_task_unless_the_key_is_too_long(
 def test_get_response_is_encoded_like_any_range_response():
     header = {"cluster_id": 2**64 - 1, "member_id": 2**64 - 1, "revision": 2**62, "raft_term": 2**62}
     for rows in ([], [[b"k", b"", 1, 1, 1, 0]], [[b"k" * 200, bytes(gets.VALUE_BYTES_MAX), 2**62, 5, 300, -7]]):
-        assert encode_get(header, rows) == encode(SCHEMAS["RangeResponse"], get_response(header, rows))
+        assert encode_get(header, rows) == encode(SCHEMAS["RangeResponse"], response_to_get(header, rows))
 
 
 def test_put_response_is_encoded_correctly_for_revisions_of_every_length():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import contextmanager
-from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -65,7 +64,7 @@ async def test_waiter_cancelled_at_last_moment_leaves_queue(locks: Locks, state:
     read, last_read = state.read, asyncio.Event()
 
     async def stand_still(op: str, *args: Any, stale: bool = False) -> Any:
-        if not last_read.is_set():
+        if args[:1] == (b"l/1",):
             last_read.set()
             await asyncio.Event().wait()
         return await read(op, *args, stale=stale)
@@ -92,23 +91,24 @@ async def test_waiter_that_cancels_or_loses_its_lease_leaves_queue(locks: Locks,
 
 
 @with_locks
-async def test_a_free_lock_takes_one_read_and_a_handover_one_more(locks, state):
-    state.read = mock.Mock(wraps=state.read)
-    waiter = await holder_and_waiter(locks, state)
-    assert state.read.call_count == 2
-    await locks.unlock({"key": b"l/1"})
-    assert (await waiter)["key"] == b"l/2" and state.read.call_count == 3
+async def test_a_lease_that_ends_while_a_long_queue_is_read_gets_no_lock(locks, state):
+    first, read = await locks.lock({"name": b"l", "lease": 1}), state.read
+    waiters = [asyncio.create_task(locks.lock({"name": b"l", "lease": lease})) for lease in (2, 3)]
+    await has_keys(state, 3)
+    await settled()
 
+    async def revoke_after_first_page(*args, **more):
+        state.read = read
+        page = await read(*args, **more)
+        await state.write("revoke", 2)
+        return page
 
-@with_locks
-async def test_waiter_does_not_take_a_later_key_of_the_same_name_for_its_own(locks, state):
-    waiter = await holder_and_waiter(locks, state)
-    await state.write("del", b"l/2")
-    await state.write("put", b"l/2", b"")
-    await locks.unlock({"key": b"l/1"})
-    with pytest.raises(EtcdError, match="session is expired"):
-        await waiter
-    assert [*state.state.rows] == [b"l/2"]
+    state.read = revoke_after_first_page
+    with mock.patch.multiple("food.gateway.services.kv", PAGE_KEYS=1, KEYS_MAX=1):
+        await locks.unlock({"key": first["key"]})
+        with pytest.raises(EtcdError, match="session is expired"):
+            await waiters[0]
+    assert (await waiters[1])["key"] == b"l/3"
 
 
 @with_locks
@@ -258,15 +258,14 @@ async def test_immediately_cancelled_call_leaves_no_key_but_keeps_held_lock(lock
 
 @contextmanager
 def outage(locks, state):
-    """Fail all reads and writes with "no leader", and yield a list that collects "read" or "write" for each."""
+    """Fail all reads and writes with "no leader", and yield a list that collects the refused operations."""
     refused = []
 
-    async def refuse(kind, *_, **__):
-        refused.append(kind)
+    async def refuse(op, *_, **__):
+        refused.append(op)
         raise EtcdError(*NO_LEADER)
 
-    refusals = {kind: partial(refuse, kind) for kind in ("read", "write")}
-    with mock.patch.multiple(state, **refusals), mock.patch.object(locks_module, "RETRY_S", 0.001):
+    with mock.patch.multiple(state, read=refuse, write=refuse), mock.patch.object(locks_module, "RETRY_S", 0.001):
         locks._watches.feed.end_all(EtcdError(*STOPPED))
         yield refused
 
@@ -284,7 +283,7 @@ async def test_waiters_outlast_a_failover_and_keep_their_places(locks, state):
     second = await holder_and_waiter(locks, state)
     with outage(locks, state) as refused:
         third = asyncio.create_task(locks.campaign({"name": b"l", "lease": 3, "value": b"came meanwhile"}))
-        await until(lambda: refused.count("read") > 3 and refused.count("write") > 3)
+        await until(lambda: refused.count("rows") > 3 and refused.count("txn") > 3)
     await has_keys(state, 3)
     await locks.unlock({"key": b"l/1"})
     assert (await second)["key"] == b"l/2" and not third.done()
@@ -297,7 +296,7 @@ async def test_waiter_cancelled_during_outage_leaves_queue_afterwards(locks, sta
     waiter = await holder_and_waiter(locks, state)
     with outage(locks, state) as refused:
         waiter.cancel()
-        await until(lambda: refused.count("write") > 3)
+        await until(lambda: refused.count("txn") > 3)
     await has_keys(state, 1)
 
 
