@@ -16,6 +16,7 @@ from xml.etree.ElementTree import SubElement
 
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
+from food.conditions.timeline import Cause, Event
 from food.foodctl import promoted_role, switchover
 from food.foodctl.cluster import observer
 from food.foodctl.cluster.ban_check import SideEffects
@@ -69,6 +70,7 @@ class Model:
         self.blocker = None  # the code of what keeps every failover from working
         self.invalid = ""  # the error of the agent's validate-all on n1, where foodctl runs
         self.application = lambda: "start"  # the last operation of another resource, which runs on n1
+        self.cause = lambda: Cause.REQUESTED  # of the last promotion, as far as the primary has found out
         self._action, self._action_ends, self._disturbed = None, 0, False
         for module in (command, observer, promoted_role, switchover, temporary_constraints):
             monkeypatch.setattr(module, "time", self)
@@ -252,6 +254,9 @@ class Model:
             }
             answers[name] = to_wire(NodeStatus(node=name, members=rows, version="1.0", **own)) if node.runs else None
         return Status(leader or None, answers)
+
+    def _timeline(self, stale):
+        return [Event(self.epoch, self.primary, "", "", 0, 0, cause=self.cause())]
 
     def _row(self, name):
         node = self.nodes[name]

@@ -10,6 +10,7 @@ from support.foodctl import Foodctl
 from unit.foodctl.restart.model import Model
 
 from food.conditions.catalog import Code
+from food.conditions.timeline import Cause
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
 from food.pacemaker.cib import Cib
 from food.pacemaker.cib_copy import set_attribute
@@ -58,6 +59,25 @@ def test_it_waits_only_briefly_for_a_target_that_falls_silent_while_it_catches_u
     model._row = lambda name: replace(row(name), answers=name != "n2" or model.point not in silent_points)
     Foodctl()("switchover", "--timeout=600", code=code)
     assert model.point < 100
+
+
+def test_its_constraint_stays_until_a_slow_primary_has_read_it_for_the_timeline(monkeypatch):
+    model, readings = Model(monkeypatch, 2), []
+
+    def cause():
+        readings.append(bool(model.constraints))
+        return Cause.MOVED if len(readings) < 3 else Cause.REQUESTED
+
+    model.cause = cause
+    Foodctl()("switchover", "--timeout=600", code=0)
+    assert (readings, model.constraints) == ([True] * 3, {})
+
+
+def test_it_succeeds_soon_although_the_timeline_never_gets_the_cause(monkeypatch):
+    model = Model(monkeypatch, 2)
+    model.cause = lambda: Cause.MOVED
+    Foodctl()("switchover", "--timeout=600", code=0)
+    assert (model.primary, model.constraints) == ("n2", {}) and model.point < 100
 
 
 class ModelWithFollower(Model):
