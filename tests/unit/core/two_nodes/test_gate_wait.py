@@ -7,6 +7,7 @@ from simulator.fence_race import BOUND_MS, LIMIT_MS, PEER, POWER_OFF_MS, STEP_MS
 from support.long import SEED, size
 
 from food.core.environment import Promotability
+from food.core.two_nodes.fence_gate import ANNOUNCED_FENCING_MS
 from food.core.two_nodes.gate_wait import GateWait
 from food.core.two_nodes.record_history import RecordActivity
 from food.core.two_nodes.witness import CALL_INTERVAL_MS
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.quick
 EVIDENCE_MS = 2 * CALL_INTERVAL_MS + STEP_MS  # by then the loser has read the record twice
 END_MS = EVIDENCE_MS + LIMIT_MS + BOUND_MS  # of a gate whose peer serves alone from its start
 NOTICE_MS = BOUND_MS + 3 * CALL_INTERVAL_MS  # to find the record unchanged
+WINNER_DIES_WHILE_FENCING = 14231755  # a seed
 
 
 def schedule(rng, race, winner):
@@ -37,13 +39,14 @@ def schedule(rng, race, winner):
     return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 40, 40)))
+@pytest.mark.parametrize("seed", [WINNER_DIES_WHILE_FENCING, *range(SEED, SEED + size(2, 40, 40))])
 def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     rng, race = random.Random(seed), FenceRace()
     winner, loser = rng.sample(sorted(PEER), 2)
     race.split(winner)
     race.run(rng.randrange(4_000))
     fencing, events, quiet_ms = race.request_fencing(loser), schedule(rng, race, winner), 0
+    announced_until_ms = 0  # a dead winner's device may still act, if the loser has heard of its fencing
     while fencing.passed_ms is None and loser not in race.off:
         elapsed_ms = race.sim.now - fencing.began_ms
         assert elapsed_ms < END_MS
@@ -54,7 +57,10 @@ def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
         is_fencing = winner in race.fencings and race.fencings[winner].is_pending
         can_rejoin = not race.is_cut and not race.off and not is_fencing and loser not in race.sim.cut_from_witness
         quiet_ms = quiet_ms + STEP_MS if is_visibly_dead or can_rejoin else 0
-        assert quiet_ms <= NOTICE_MS, "the gate waits without a reason"
+        if is_fencing and not race.is_cut:
+            announced_until_ms = elapsed_ms + ANNOUNCED_FENCING_MS
+        is_threatened = winner in race.off and elapsed_ms <= announced_until_ms
+        assert quiet_ms <= NOTICE_MS or is_threatened, "the gate waits without a reason"
         race.run(STEP_MS)
     if fencing.waited_ms is None:
         return
