@@ -54,7 +54,7 @@ class Wrong(NamedTuple):
 PARAMETERS = (
     Wrong("port", "many", "'many'"),
     Wrong("port", "-1", "'-1'"),
-    Wrong("port", "９９９９", "９９９９"),
+    Wrong("port", "９９９９", 4 * r"\uff19"),  # an exit reason is ASCII
     Wrong("etcd_port", str(PORT + 2), f"{PORT} to {PORT + 2}"),
     Wrong("address", ":::1", "':::1'"),
     Wrong("address", "0.0.0.0", "'0.0.0.0'"),
