@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from random import Random
+from unittest import mock
 
 import msgpack
 import pytest
@@ -12,6 +13,7 @@ from support.blank import blank_state
 from support.commands import put, put_entry
 from support.long import SEED
 
+from food.conditions.timeline import Event
 from food.core.environment import Environment
 from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, replica_state
@@ -23,7 +25,7 @@ from food.core.raft.ready import STAGE_BYTES, STAGE_CHUNKS, Save
 from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import State
-from food.core.state.rows import StateMetadata
+from food.core.state.rows import RowDamaged, StateMetadata
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
 ONE, TWO, THREE = Epoch(1, "a"), Epoch(2, "b"), Epoch(3, "a")
@@ -490,3 +492,24 @@ def test_only_the_first_membership_of_a_new_cluster_skips_revisions(local: Repli
         local.append([Entry(local.log.last.index + 1, ONE, Kind.MEMBERS, members)])
     local.advance(local.log.last.index)
     assert local.state.revision // replica_state.LOST_REVISIONS == 1
+
+
+def test_the_history_query_takes_no_argument_but_all(local):
+    row = Event(2, "n1", "n2", "demoted", 1, 1)
+    local.promotion_history = (row,)
+    assert local.query("history", ["all"]) == (0, [[*row]])
+    assert {local.query("history", ["some"]).status, local.query("get", ["all"]).status} == {"bad_request"}
+
+
+def test_a_command_that_has_met_a_damaged_row_is_not_tried_again(local):
+    with mock.patch.object(State, "apply", side_effect=RowDamaged(b"k")) as apply:
+        local.advance(3)
+        local.advance(3)
+    assert (apply.call_count, local.commit) == (1, 2)
+
+
+def test_a_flush_leaves_two_iterations_to_a_large_deletion(local):
+    local.advance(3)
+    local.iteration.on_large_deletion()
+    saves = [local.take_ready(60_000).save for _ in range(3)]
+    assert [bool(save and save.changes) for save in saves] == [False, False, True]

@@ -1,15 +1,17 @@
 """Tests of the primary's conditions for memberships, log versions, leases and timeouts, each by itself."""
 
+from unittest import mock
+
 import pytest
 from simulator.node import NO_SPACE
-from support.commands import put
+from support.commands import command, put
 from unit.core.member import N2, N3, PLAIN, PLAIN_ALONE, LocalMember
 from unit.core.roles.leader import EPOCH, Leader
 
 from food.core.raft.messages import Ack, Append
 from food.core.roles import primary as primary_module
 from food.core.roles.primary import PLAINTEXT_REFUSAL, READ_MS_MAX
-from food.core.state.commands import LOG_VERSION, MIN_LOG_VERSION
+from food.core.state.commands import LEASE_OWNERS_VERSION, LOG_VERSION, MIN_LOG_VERSION, NeedsVersion
 from food.core.state.users import Table
 from food.core.two_nodes.fenced_leases import FencedBoot
 
@@ -164,3 +166,32 @@ def test_large_writes_are_limited_only_for_a_learner_that_lacks_the_membership()
 def test_without_encryption_an_import_is_refused_only_if_it_brings_users(users):
     reply = Leader(log_version=LOG_VERSION, plaintext=True).ask("import_begin", "name", 0, 0, 0, 1, users)
     assert reply == (PLAINTEXT_REFUSAL if users else None)
+
+
+def test_the_owners_of_leases_are_tracked_from_their_log_version_on():
+    primary = Leader(log_version=LEASE_OWNERS_VERSION).primary
+    primary.fenced_leases = tracker = mock.Mock(wraps=primary.fenced_leases)
+    primary.propose("write", command("txn", [], [["put", b"k", b"", LEASE]], []))
+    primary.read("renewal", "renew", [LEASE], 0)
+    assert (tracker.on_transaction.call_count, tracker.try_reserve_renewal_entry.call_count) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("members", "log_version", "peer_version", "status"),
+    [
+        (PLAIN, 2, 2, "refused"),
+        (PLAIN, 2, 3, "busy"),  # the peer supports exactly the version that is needed
+        (PLAIN, 3, 2, "busy"),  # that version is in the log already
+        (PLAIN_ALONE, 1, 3, "refused"),  # not a new cluster, whose requests only wait
+    ],
+)
+def test_a_command_of_a_newer_log_version_waits_only_if_that_is_near(members, log_version, peer_version, status):
+    primary, versions = Leader(members, log_version=log_version).primary, {N2.store: peer_version}
+    assert primary.version_refusal(NeedsVersion("a command", 3), versions, answered=versions).status == status
+
+
+def test_a_member_has_caught_up_only_with_the_entries_that_it_has_acknowledged():
+    leader = Leader()
+    leader.primary.on_ack(N2, Ack(EPOCH, leader.last_index, 0), 0)
+    assert leader.primary.has_caught_up(N2, leader.last_index)
+    assert not leader.primary.has_caught_up(N2, leader.last_index + 1)

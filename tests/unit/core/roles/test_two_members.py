@@ -161,3 +161,11 @@ def test_only_a_member_without_any_peer_changes_the_witness_by_itself(changes, i
     leader.set_parameter(NO_WITNESS)
     leader.local.state.log_version = 1  # a removal needs no newer one
     assert bool(leader.update()) == is_removed
+
+
+def test_no_node_rejoins_beside_an_uncommitted_membership(monkeypatch):
+    leader = waiting_to_rejoin()
+    leader.now += 1
+    assert leader.updater._rejoining_member(leader.primary, leader.now) == N2
+    monkeypatch.setattr(type(leader.local), "members_pending", True)
+    assert leader.updater._rejoining_member(leader.primary, leader.now) is None
