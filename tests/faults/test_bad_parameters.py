@@ -24,6 +24,7 @@ from support.real_node import PORT, RealNode
 from support.tables import one_of_each_kind
 from support.waiting import eventually
 
+from food.pacemaker.tools import to_ascii
 from food.shared.parameters import RELOADABLE
 
 
@@ -109,7 +110,10 @@ def test_invalid_parameter_is_refused_by_name_and_stops_nothing(node: RealNode, 
     refused(node, "validate-all", wrong.code, wrong.words, **broken)
     if wrong.parameter not in REPLACED and not wrong.words.startswith(REPLACED):
         refused(node, "start", wrong.code, wrong.words, **broken)
-        assert f"start failed: {node.reason}\n" in node.log, "crm_mon cuts the reason; the log has all"
+        logged = map(to_ascii, node.log.splitlines())
+        assert any(line.endswith(f"start failed: {node.reason}") for line in logged), (
+            "crm_mon cuts the reason; the log has all"
+        )
     assert node("monitor", **broken) == NOT_RUNNING
     assert node("stop", **broken) == OK
     left_nothing(node)
