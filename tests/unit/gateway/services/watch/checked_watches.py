@@ -55,6 +55,8 @@ class Watch:
 
     def on_compacted(self):
         after = self.checked.next - 1
+        if after < self.cluster.leader.state.compacted - 1:
+            return  # a compaction is final, even if a member that lags has yet to apply it
         for member in self.cluster.members.values():
             if (
                 member.is_healthy
