@@ -9,6 +9,7 @@ import pytest
 from support.foodctl import Foodctl
 from unit.foodctl.restart.model import Model
 
+from food.client.errors import Unavailable
 from food.conditions.catalog import Code
 from food.conditions.timeline import Cause
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
@@ -78,6 +79,22 @@ def test_it_succeeds_soon_although_the_timeline_never_gets_the_cause(monkeypatch
     model.cause = lambda: Cause.MOVED
     Foodctl()("switchover", "--timeout=600", code=0)
     assert (model.primary, model.constraints) == ("n2", {}) and model.point < 100
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_it_fails_if_the_target_is_lost_while_the_timeline_is_read(monkeypatch, is_answered):
+    model = Model(monkeypatch, 3)
+    read_timeline = model._timeline
+
+    def lose_target(stale):
+        model.power_off("n2")
+        model.primary = "n3"
+        if not is_answered:
+            raise Unavailable("no primary has answered")
+        return read_timeline(stale)
+
+    model._timeline = lose_target
+    Foodctl()("switchover", "n2", "--timeout=60", code=OUTCOME_UNKNOWN)
 
 
 class ModelWithFollower(Model):
