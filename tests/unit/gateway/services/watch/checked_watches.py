@@ -53,10 +53,12 @@ class Watch:
         elif not response["fragment"]:
             self.resume = self.checked.next
 
-    def on_compacted(self):
+    def on_compacted(self, compact_revision):
         after = self.checked.next - 1
         if after < self.cluster.leader.state.compacted - 1:
             return  # a compaction is final, even if a member that lags has yet to apply it
+        if self.options["prev_kv"] and self._has_unreadable_previous_values(compact_revision - 1):
+            return
         for member in self.cluster.members.values():
             if (
                 member.is_healthy
@@ -68,10 +70,23 @@ class Watch:
 
     def _has_huge_revision(self):
         for events in self.cluster.model.watch(self.key, self.end, self.checked.next):
-            size = sum(core_watches.EVENT_BYTES + len(row.key) + len(row.value) for row, _ in events)
-            if size > core_watches.REPLY_BYTES_MAX - core_watches.EVENTS_BYTES_MAX:
+            if may_exceed_reply(row for row, _ in events):
                 return True
         return False
+
+    def _has_unreadable_previous_values(self, revision):
+        """Return whether the previous values of `revision` need a read of their own, which the primary refuses."""
+        log, primary = self.cluster.model.log, self.cluster.primary
+        changed = [row for row in log if row.mod_revision == revision]
+        earlier = {row.key: row for row in log if row.mod_revision < revision}
+        previous = [earlier[row.key] for row in changed if row.key in earlier]
+        oldest = max(primary.local.state.compacted, primary.local.state.recent.since) if primary else 0
+        return may_exceed_reply(changed + previous) and revision - 1 < oldest
+
+
+def may_exceed_reply(rows):
+    size = sum(core_watches.EVENT_BYTES + len(row.key) + len(row.value) for row in rows)
+    return size > core_watches.REPLY_BYTES_MAX - core_watches.EVENTS_BYTES_MAX
 
 
 class Client:
@@ -139,7 +154,7 @@ class Client:
             watch.on_created(response["header"]["revision"])
         elif watch and response["canceled"]:
             require(response["compact_revision"], "cancelled without a reason")
-            watch.on_compacted()
+            watch.on_compacted(response["compact_revision"])
             del self.watches[number]
             self.seen["compacted"] += 1
             self.cancelled_at = now()

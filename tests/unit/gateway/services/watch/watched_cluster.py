@@ -75,6 +75,10 @@ class Cluster:
             asyncio.get_running_loop().call_later(lag_s, member.iterate, len(self.log))
         return results[0][1] if results else None
 
+    @property
+    def primary(self):
+        return next((member for member in self.members.values() if member.is_healthy), None)
+
     def write(self, op, *args):
         before = self.model.revision
         result = self._commit(Kind.COMMAND, pack([0, 0, 0, op, *args]))
@@ -233,7 +237,7 @@ class Channels:
 
     async def _at_primary(self, request):
         await asyncio.sleep(self._delay_s())
-        primary = next((member for member in self._cluster.members.values() if member.is_healthy), None)
+        primary = self._cluster.primary
         if primary is None:
             raise Unavailable("no primary")
         if request.kind == "w":
