@@ -251,7 +251,7 @@ def test_waiting_candidate_stops_when_lease_ends(client: Client, monkeypatch: py
         time.sleep(0.05)
         return Changes("c", 1, [])
 
-    monkeypatch.setattr(client, "changes", nothing)
+    monkeypatch.setattr(client, "_wait_for_turn", nothing)
     with client.lease(ttl_s=60) as other, client.lock("leader", other), ThreadPoolExecutor() as threads:
         lease = client.lease(ttl_s=60)
         waiting = threads.submit(list, client.elect("leader", "me", lease))
