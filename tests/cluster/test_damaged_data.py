@@ -30,7 +30,7 @@ def flip(cluster: Cluster, node: str, place: str, value: str) -> int:
     if place == "memory":
         call = f"flip_in_process({cluster.daemon(node)}, {value.encode()!r})"
     else:
-        call = f"sum(flip_in_file(Path('{DATA}', name), {value.encode()!r}) for name in ('food.db', 'food.db-wal'))"
+        call = f"flip_in_open_store({cluster.daemon(node)}, {DATA!r}, {value.encode()!r})"
     with open(bit_flips.__file__) as module:
         program = f"{module.read()}\nprint({call})"
     return int(cluster.lab.run(node, [packages.PYTHON, "-"], input=program).stdout)

@@ -56,6 +56,12 @@ def flip_in_file(path, pattern):
     return len(ends)
 
 
+def flip_in_open_store(pid, directory, pattern):
+    """Flip the last bit of each copy of `pattern` in a running daemon's database, and return how many there were."""
+    with _stopped(int(pid)):  # after a checkpoint, other pages overwrite those in the write-ahead log
+        return sum(flip_in_file(Path(directory, name), pattern) for name in ("food.db", "food.db-wal"))
+
+
 def flip_at(path, bit):
     with path.open("r+b", buffering=0) as file:
         (byte,) = os.pread(file.fileno(), 1, bit // 8)

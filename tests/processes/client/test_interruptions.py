@@ -229,6 +229,8 @@ class Disturbance(NamedTuple):
         if self.act is interrupt:
             if point.event == "call" and code.co_name in ("__exit__", "__aexit__", "__del__"):
                 return False  # no library can guard the entry of these
+            if code.co_names == ("_getframe",):
+                return False  # Cython runs this to add a frame to a traceback, and discards whatever it raises
             if self.package is aio and not code.co_filename.startswith(FOOD) and "zmq" not in code.co_filename:
                 return False  # asyncio itself loses wakeups if it is interrupted…
             if (len(point.stack), code.co_name, point.stack[0][1]) == (1, "_guarded", code.co_firstlineno):
