@@ -91,9 +91,21 @@ def test_a_result_is_right_or_nothing_happens(log_version):
     assert len(seen) == 4
 
 
-def test_a_blind_put_inherits_no_flipped_bit():
-    for bit in range(8 * HASH_BYTES, 8 * len(filled(LOG_VERSION)[0].state.rows[b"key0"])):
-        (damaged, _), (twin, _) = filled(LOG_VERSION), filled(LOG_VERSION)
+def with_current_row():
+    return filled(LOG_VERSION)[0]
+
+
+def with_row_of_log_version_1():
+    machine = Machine(1)
+    machine("put", b"key0", b"with the older hash format")
+    machine.state.log_version = LOG_VERSION
+    return machine
+
+
+@pytest.mark.parametrize("with_row", [with_current_row, with_row_of_log_version_1])
+def test_a_blind_put_inherits_no_flipped_bit(with_row):
+    for bit in range(8 * HASH_BYTES, 8 * len(with_row().state.rows[b"key0"])):
+        damaged, twin = with_row(), with_row()
         flip_bit(damaged.state.rows[b"key0"], bit)
         assert damaged("put", b"key0", b"v") == twin("put", b"key0", b"v")
         assert damaged.state.rows == twin.state.rows and damaged.state.hash == twin.state.hash
