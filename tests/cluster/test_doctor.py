@@ -22,6 +22,7 @@ from lab.witness import start_quorum_device
 from support.certificates import issue
 from support.marks import only_long
 
+from food import PREVIOUS_RELEASE
 from food.conditions.catalog import Code
 from food.foodctl.health.evaluation import CRITICAL, WARNING
 
@@ -346,10 +347,11 @@ def test_a_fail_count_that_only_attrd_has(pair: Cluster) -> None:
 
 @only_long
 def test_different_versions(pair: Cluster) -> None:
-    pair.operator("sed", "-i.installed", 's/^__version__ = .*/__version__ = "0.0.9"/', VERSION_FILE, node="n2")
-    pair.operator("pcs", "resource", "restart", CLONE, "n2")
-    pair.settle()
+    edit = f's/^__version__ = .*/__version__ = "{PREVIOUS_RELEASE}"/'
+    pair.operator("sed", "-i.installed", edit, VERSION_FILE, node="n2")
     try:
+        pair.operator("pcs", "resource", "restart", CLONE, "n2")
+        pair.settle()
         finding = doctor.wait_only_finding(pair, "warning versions-differ")
     finally:
         pair.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
