@@ -129,6 +129,7 @@ class Run:
         self.now_ms = 0
         self._gate_excuses = {}  # by node: why its last gate may have ended although its peer serves alone
         self._went_on_alone = set()  # the nodes that served alone or had claimed when they were last seen working
+        self._was_alone_at_last_gate = False  # whether there was such a node when a gate last ended
         self._favored = strike(self.race, case)
         self._begins_ms = {
             name: DETECTION_MS + self._delay_ms(name) + BUSY_MS * (name == case.busy_dc)
@@ -199,6 +200,7 @@ class Run:
             assert race.sim.now - fencing.began_ms < WAIT_MS_MAX, self.case
         if fencing.passed_ms == race.sim.now:
             self._gate_excuses[name] = self._excuse_of_gate(name)
+            self._was_alone_at_last_gate = bool(self._went_on_alone)
         has_failed = not fencing.is_pending and not fencing.works and name not in self._begins_ms
         is_peer_lost = race.is_cut or self.case.dead_node
         if has_failed and is_peer_lost and name not in race.off and self._attempts[name] < ATTEMPTS_MAX:
@@ -228,7 +230,7 @@ class Run:
     def excuse_of_double_fencing(self):
         """Return why the usual delays could not separate the two fencings, or ""."""
         is_repeated = max(self._attempts.values()) > 1
-        return REPEATED_RACE if is_repeated and not self._went_on_alone else ""
+        return REPEATED_RACE if is_repeated and not self._was_alone_at_last_gate else ""
 
     def has_given_up(self, name):
         """Return whether Pacemaker has stopped repeating a node's fencing, until its next cluster-recheck-interval."""

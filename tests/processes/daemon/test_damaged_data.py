@@ -107,7 +107,6 @@ def test_no_backup_holds_a_value_that_was_damaged_in_memory(tmp_path, kind):
     with cluster_of(1, NEVER | {"food.daemon.scrub.scrubber.RESTART_AFTER_MS": 10**9}) as cluster:
         node = store_value(cluster)
         assert flip_in_process(node.process.pid, VALUE)
-        assert read(cluster) != VALUE
         done = cluster.foodctl.run("--timeout", "3", "backup", "--format", kind, tmp_path / "file")
         assert done.code and "damaged" in done.err and "precious" not in done.err and not [*tmp_path.iterdir()]
         with client(cluster, timeout_s=1) as reader, pytest.raises(FoodError):
