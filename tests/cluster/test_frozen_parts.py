@@ -56,6 +56,7 @@ def running(tmp_path_factory):
 
 @pytest.fixture
 def pair(running):
+    running.wait_no_fencing()  # of a node whose Corosync was frozen, and which is still on
     running.repair()
     takeovers.wait_takeover_ready(running)
     running.wait(lambda: running.foodctl("check").code == 0, "an OK")
