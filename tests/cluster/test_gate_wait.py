@@ -251,7 +251,7 @@ def test_a_node_without_food_spares_the_one_that_serves_until_the_advice_of_stat
     fence_in_background(pair, loser)
     assert_keeps_waiting(pair, loser, bound_s(pair) + 2)
     pair.sh(loser, wait_until_gate_waits(pair, loser))
-    pair.wait(lambda: not pair.lab.on(winner), "the fencing")
+    assert_only_survivor(pair, loser)
 
 
 @only_long

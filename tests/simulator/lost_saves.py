@@ -68,7 +68,8 @@ class LosingSaves(Simulation):
             return False
         if any(other.disk.members != members for other in self.nodes) or members != self.invariants.members:
             return False
-        incomplete = {other.name for other in self.nodes if is_incomplete(other)} | {node.name}
+        # A store that knows of no commit yet looks incomplete to its peers.
+        incomplete = {other.name for other in self.nodes if is_incomplete(other) or not other.disk.commit} | {node.name}
         return len(incomplete) < majority(members.stores)
 
 
