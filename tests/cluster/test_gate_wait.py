@@ -246,7 +246,7 @@ def assert_fenced_at_the_bound(cluster, dead, survivor):
 
 
 def test_a_node_without_food_spares_the_one_that_serves_until_the_advice_of_status_is_followed(pair):
-    winner, loser = victim_and_survivor(pair, "primary")
+    _, loser = victim_and_survivor(pair, "primary")
     stop_food(pair, loser)
     fence_in_background(pair, loser)
     assert_keeps_waiting(pair, loser, bound_s(pair) + 2)
