@@ -126,7 +126,6 @@ class ServiceOracle:
         self.drops = earlier_drops  # an upper bound on those that can lengthen a probation
         self.repaired_ms: int | None = None
         self._waiting_since_ms: int | None = None
-        self._primary_checkpoints = 0  # since then
         self._leadership: object = None  # of the promoted primary
         self._alone_since_ms: int | None = None
         self._leadership_drops = 0
@@ -138,25 +137,14 @@ class ServiceOracle:
     def on_write_sent(self, now_ms: int) -> None:
         if self._waiting_since_ms is None:
             self._waiting_since_ms = now_ms
-            self._primary_checkpoints = 0
-
-    def on_primary_checkpoint(self) -> None:
-        self._primary_checkpoints += 1
-
-    @property
-    def _pause_ms_max(self) -> int:
-        """The fault's limit covers one checkpoint. Each further one stalls the primary, and begins a new gap (O14)."""
-        sync_ms = self._limp.primary_sync_ms
-        further_stalls = max(0, self._primary_checkpoints - 1) if sync_ms else 0
-        return self._limp.pause_ms_max + further_stalls * (TAKEOVER_MS + PAUSE_SYNCS_MAX * sync_ms)
 
     def on_write_acknowledged(self) -> None:
         self._waiting_since_ms = None
 
     def judge(self, replicas: list[Replica], now_ms: int) -> str:
         """Observe the running nodes, and return what is wrong with the service, or ""."""
-        if self._waiting_since_ms is not None and now_ms - self._waiting_since_ms > self._pause_ms_max:
-            return f"writes have paused for more than {self._pause_ms_max} ms"
+        if self._waiting_since_ms is not None and now_ms - self._waiting_since_ms > self._limp.pause_ms_max:
+            return f"writes have paused for more than {self._limp.pause_ms_max} ms"
         primaries = [replica for replica in replicas if replica.primary]
         if not primaries:
             return ""

@@ -23,13 +23,24 @@ class AckGap:
         self._donor = donor
         self._waiting_at: tuple[str, int] | None = None  # the peer's store and matched index, while an entry waits
         self._waiting_since_ms = 0  # since when that has not changed
+        self._ticked_ms = 0
+        self._waited_ms = 0  # for how long this node has run since then, without its stalls
+        self._unacknowledged_ms = 0  # the part of that time since the peer's last Ack
 
-    def tick(self, primary: Primary, store: str, now_ms: int) -> None:
+    def tick(self, primary: Primary, store: str, running_since_ms: int, now_ms: int) -> None:
+        """Advance the gap, but not by a stall of this node that ended at `running_since_ms`."""
+        elapsed_ms = now_ms - max(self._ticked_ms, running_since_ms)
+        self._ticked_ms = now_ms
+        self._waited_ms += elapsed_ms
         matched = primary.matched(store)
         waiting_at = (store, matched) if matched < primary.saved_index else None
         if waiting_at != self._waiting_at:
             self._waiting_at = waiting_at
             self._waiting_since_ms = now_ms
+            self._waited_ms = 0
+        # The time before the wait began does not count, or an idle peer would have less than the limit for its sync.
+        since_ack_ms = now_ms - primary.last_ack_ms(store)
+        self._unacknowledged_ms = min(self._unacknowledged_ms + elapsed_ms, since_ack_ms, self._waited_ms)
 
     def reset(self) -> None:
         self._waiting_at = None
@@ -38,23 +49,17 @@ class AckGap:
         """Return for how long an entry has waited while the peer has acknowledged no further one."""
         return now_ms - self._waiting_since_ms if self._waiting_at else 0
 
-    def exceeds(self, limit_ms: int, primary: Primary, running_since_ms: int, now_ms: int) -> bool:
-        """Return whether the peer has kept an entry waiting for `limit_ms` longer than it could need.
-
-        The time before `running_since_ms`, when this node's own last stall ended, is not the peer's fault.
-        """
+    def exceeds(self, limit_ms: int, now_ms: int) -> bool:
+        """Return whether, at the last tick, the peer had kept an entry waiting `limit_ms` longer than it could need."""
         if self._waiting_at is None:
             return False
         store, matched = self._waiting_at
         fetched_ms = self._donor.last_fetch_ms(store)
         # A busy node repeats its last Ack (O11). One that keeps asking for entries is not busy: they do not reach it.
         is_fetching = fetched_ms is not None and now_ms - fetched_ms <= FETCHING_MS
-        # The time before the wait began does not count, or an idle peer would have less than `limit_ms` for its sync.
-        heard_ms = self._waiting_since_ms
-        if not is_fetching:
-            heard_ms = max(heard_ms, primary.last_ack_ms(store))
+        gap_ms = self._waited_ms if is_fetching else self._unacknowledged_ms
         allowed_ms = limit_ms + OWN_SYNCS_ALLOWED * self._local.environment.sync_ms
-        excess_ms = now_ms - max(heard_ms, running_since_ms) - allowed_ms
+        excess_ms = gap_ms - allowed_ms
         if excess_ms < 0:
             return False
         # The reply to a fetch can be larger than a published message.

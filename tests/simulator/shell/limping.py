@@ -79,7 +79,6 @@ class LimpingNode(Node):
         sync_count = FLUSH_SYNCS if save.changes else 1
         if self.sim.disk_rng.random() < CHECKPOINT_SHARE:
             sync_count += CHECKPOINT_SYNCS
-            self.sim.has_primary_checkpointed |= self.up and bool(self.running.primary)
         for _ in range(sync_count if self.sync_ms else 0):
             self.paused_until_ms += self.sync_ms
             self.sync_ends_ms.append(self.paused_until_ms)
@@ -102,7 +101,6 @@ class LimpingCluster(ScriptedWitness):
         self.disk_rng = Random(rng.random())
         self.connections = Connections(Random(rng.random()))
         self.witness_ms = rng.choice((0, 0, 300))  # until a reply of the witness arrives
-        self.has_primary_checkpointed = False  # in this step
         self.acknowledged_ms = []  # when clients get replies to successful writes
         self._witness = self.witnesses.add() if size == 2 else NO_WITNESS
         self._witness_replies = []
@@ -124,7 +122,6 @@ class LimpingCluster(ScriptedWitness):
 
     def step(self):
         self.now += STEP_MS
-        self.has_primary_checkpointed = False
         for node in self.nodes:
             if not node.up:
                 self.connections.receive(node.name, self.now)
@@ -281,8 +278,6 @@ class LimpingSimulation(ShellSimulation):
 
     def _judge(self):
         if self._oracle:
-            if self.scripted.has_primary_checkpointed:
-                self._oracle.on_primary_checkpoint()
             replicas = [node.running for node in self.scripted.nodes if node.up]
             problem = self._oracle.judge(replicas, self.scripted.now)
             assert not problem, problem

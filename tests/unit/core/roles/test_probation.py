@@ -143,8 +143,8 @@ def test_a_peer_that_needs_a_snapshot_gets_the_time_of_a_full_message():
     n1 = sim.replica("n1")
     n1.local.log.compact(n1.local.commit)
     gap_ms = n1.probation.gap.stuck_ms(sim.now)
-    assert not n1.probation.gap.exceeds(gap_ms - 100, n1.primary, 0, sim.now)
-    assert n1.probation.gap.exceeds(gap_ms - 600, n1.primary, 0, sim.now)
+    assert not n1.probation.gap.exceeds(gap_ms - 100, sim.now)
+    assert n1.probation.gap.exceeds(gap_ms - 600, sim.now)
 
 
 def test_the_primarys_own_stall_is_not_the_peers_fault():
@@ -154,6 +154,17 @@ def test_the_primarys_own_stall_is_not_the_peers_fault():
     sim.now += TAKEOVER_MS + 200
     run(sim, TAKEOVER_MS // 2, BLOCKED_CONNECTION)
     assert not is_alone(sim)
+
+
+@pytest.mark.parametrize("lost", [BLOCKED_CONNECTION, LOST_ENTRIES])
+def test_the_primarys_stalls_do_not_restart_the_gap(lost):
+    sim = pair()
+    sim.propose("n1", b"waits")
+    sim.drop()
+    for _ in range(4):
+        sim.now += TAKEOVER_MS
+        run(sim, TAKEOVER_MS // 2, lost)
+    assert is_alone(sim)
 
 
 def test_a_peer_that_has_stopped_voting_is_not_dropped():
