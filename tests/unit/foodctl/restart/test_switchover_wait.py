@@ -29,6 +29,23 @@ def test_it_waits_until_the_target_has_caught_up(monkeypatch, named):
     assert model.primary == "n2"
 
 
+@pytest.mark.parametrize(
+    "condition", [Code.REJOINING(), Code.PEER_ON_PROBATION(node="n2", time="5 s"), Code.REJOIN_HELD(node="n2")]
+)
+def test_it_waits_for_the_score_of_a_target_that_has_just_rejoined(monkeypatch, condition):
+    model = Model(monkeypatch, 2)
+    row = model._row
+
+    def row_before_score(name):
+        has_score = name != "n2" or model.point >= 30
+        model.nodes[name].condition = None if has_score else condition
+        return row(name) if has_score else replace(row(name), score=None)
+
+    model._row = row_before_score
+    Foodctl()("switchover", "--timeout=60", code=0)
+    assert model.primary == "n2"
+
+
 def test_it_prefers_a_member_that_is_in_sync_to_waiting(monkeypatch):
     model = Model(monkeypatch, 3)
     model.nodes["n2"].behind = 1_000
