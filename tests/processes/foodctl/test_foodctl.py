@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from generators import subcommands
-from support.daemons import Cluster, client, query_node, serving, why
+from support.daemons import Cluster, client, query_node, seen_by, serving, why
 from support.foodctl import Foodctl
 from support.long import LONG
 from support.marks import only_long
@@ -216,6 +216,8 @@ def test_history_shows_each_new_primary_and_the_length_of_the_outage() -> None:
     began_ms = time.time() * 1000
     with serving(3, PORT) as cluster:
         n1, n2, _ = cluster
+        eventually("n2 has seen n1 serve", lambda: seen_by(n2, "n1").get("role") == "primary")
+        n1.foodctl("put", "key", "value", code=0)
         n1.kill()
         cluster.promote("n2")
         last = cluster.foodctl("--output", "json", "history", code=0).json()[-1]
@@ -250,8 +252,8 @@ def test_history_tells_a_stall_a_crash_and_a_stop_apart() -> None:
 
 
 @only_long
-def test_history_goes_back_beyond_a_replaced_disk() -> None:
-    """The new disk received a snapshot, which has no promotions. Its node is primary now."""
+def test_history_goes_back_beyond_a_replaced_disk(capfd: pytest.CaptureFixture[str]) -> None:
+    """The new disk receives a snapshot, which has no promotions, and then the primary appends them again."""
     with serving(3, PORT, [str(SUPPORT / "small_limits.py")]) as cluster:
         _, n2, n3 = cluster
         cluster.promote("n2")
@@ -263,9 +265,8 @@ def test_history_goes_back_beyond_a_replaced_disk() -> None:
         eventually("the remedy is named", lambda: "member replace n3" in why(n3).text)
         n2.foodctl("member", "replace", "n3", code=0)
         cluster.promote("n3")
-        assert [row[1] for row in query_node(n3, [1, "s", ["history"]])[2]] == ["n3"], (
-            "it was sent the log, not a snapshot"
-        )
+        assert "installed a snapshot" in capfd.readouterr().err
+        assert [row[1] for row in query_node(n3, [1, "s", ["history"]])[2]] == ["n2", "n3"]
         for more in ([], ["--stale"]):
             promotions = n3.foodctl("--output", "json", "history", *more, code=0).json()
             assert [promotion["node"] for promotion in promotions] == ["n2", "n3"]

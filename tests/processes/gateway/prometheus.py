@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -46,5 +47,8 @@ def ask(path: str, **parameters: str) -> Any:
 def scraped() -> set[str]:
     try:
         return set(ask("label/__name__/values"))
+    except urllib.error.HTTPError as error:  # Prometheus is still starting
+        error.close()
+        return set()
     except OSError:
         return set()
