@@ -27,7 +27,8 @@ class Report(NamedTuple):
         by_role = {}
         for one in self.pause["estimates"]:
             terms = {term["name"]: term["seconds"] for term in one["terms"]}
-            assert one["seconds"] == round(sum(terms.values()), 1), one
+            # A tie may be rounded either way, because `sum` has other rounding errors in the nodes' Python.
+            assert one["seconds"] in {round(sum(terms.values()) + error, 1) for error in (-1e-9, 1e-9)}, one
             by_role["primary" if one["primary"] else "backup"] = terms
         return by_role
 
