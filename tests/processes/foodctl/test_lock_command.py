@@ -36,7 +36,7 @@ from food import Client
 
 PORT = 20_160
 TTL_S = 4
-PARALLEL_RUNS = 10
+PARALLEL_RUNS = 5  # beside other tests, more would starve the daemon until the leases expire
 FOODCTL = Foodctl()  # the fixture `environment` gives it the endpoints
 # The descendants ignore what a terminal sends, have a session of their own, have lost their parent, or keep forking.
 FAMILY = """cd "$1"; exec 9>>busy

@@ -48,6 +48,9 @@ serve.keep_threads_from_preempting = lambda: last_step() or tick(time.thread_tim
 """
 # The daemon derives its budget from this limit, and would fail if it went beyond it.
 LIMIT_MEMORY = "import resource; resource.setrlimit(resource.RLIMIT_DATA, ({size},) * 2)"
+# Beside other tests, the node gets a fraction of a core. A busy daemon with its priority would leave the gateway a
+# tenth of that, so that an iteration of 0.1 s of processor time would outlast the guardian's limit.
+SAME_PRIORITY = {"daemon_process.DAEMON_NICE": 0}
 USE_GATEWAY = """
 from food.guardian import guardian
 usual = guardian.package_command
@@ -67,7 +70,7 @@ def start_gateway(node, node_mib=NODE_MIB):
     constants = {"food.gateway.memory.budget.PART": 2**40, "food.gateway.memory.budget.BYTES_MIN": budget_bytes}
     script = node.directory / "gateway.py"
     script.write_text(launcher("food.gateway", constants, MEASURE.format(path=str(node.directory / "iterations"))))
-    node.set_constants({}, USE_GATEWAY.format(argv=[sys.executable, str(script), "--hosts", "food.gateway"]))
+    node.set_constants(SAME_PRIORITY, USE_GATEWAY.format(argv=[sys.executable, str(script), "--hosts", "food.gateway"]))
     node.set_daemon_constants({}, LIMIT_MEMORY.format(size=node_mib * MIB))
     node.environment["OCF_RESKEY_etcd_port"] = str(PORT)
     node.up()
