@@ -9,6 +9,7 @@ from food.core.catch_up.donor import Donor
 from food.core.catch_up.fetcher import FETCH_RETRY_MS
 from food.core.raft.replica_state import ReplicaState
 from food.core.roles.primary import APPEND_BYTES_MAX, HEARTBEAT_MS, Primary
+from food.core.state.leases import ITERATION_MS_MAX
 
 OWN_SYNCS_ALLOWED = 4  # the peer's disk may be as slow as this node's, and a checkpoint takes this many syncs
 BYTES_PER_MS_MIN = 1024  # about 8 Mbit/s
@@ -24,23 +25,25 @@ class AckGap:
         self._waiting_at: tuple[str, int] | None = None  # the peer's store and matched index, while an entry waits
         self._waiting_since_ms = 0  # since when that has not changed
         self._ticked_ms = 0
-        self._waited_ms = 0  # for how long this node has run since then, without its stalls
-        self._unacknowledged_ms = 0  # the part of that time since the peer's last Ack
+        self._waited_ms = 0  # for how long this node has run since then
+        self._last_ack_ms = 0
+        self._unacknowledged_ms = 0  # for how long it has run since the peer's last Ack
 
-    def tick(self, primary: Primary, store: str, running_since_ms: int, now_ms: int) -> None:
-        """Advance the gap, but not by a stall of this node that ended at `running_since_ms`."""
-        elapsed_ms = now_ms - max(self._ticked_ms, running_since_ms)
+    def tick(self, primary: Primary, store: str, now_ms: int) -> None:
+        # A stall of this node is not the peer's fault. But it counts a little, or a slow disk could stop the gap.
+        elapsed_ms = min(now_ms - self._ticked_ms, ITERATION_MS_MAX)
         self._ticked_ms = now_ms
         self._waited_ms += elapsed_ms
+        self._unacknowledged_ms += elapsed_ms
+        if (ack_ms := primary.last_ack_ms(store)) != self._last_ack_ms:
+            self._last_ack_ms = ack_ms
+            self._unacknowledged_ms = min(now_ms - ack_ms, elapsed_ms)
         matched = primary.matched(store)
         waiting_at = (store, matched) if matched < primary.saved_index else None
         if waiting_at != self._waiting_at:
             self._waiting_at = waiting_at
             self._waiting_since_ms = now_ms
             self._waited_ms = 0
-        # The time before the wait began does not count, or an idle peer would have less than the limit for its sync.
-        since_ack_ms = now_ms - primary.last_ack_ms(store)
-        self._unacknowledged_ms = min(self._unacknowledged_ms + elapsed_ms, since_ack_ms, self._waited_ms)
 
     def reset(self) -> None:
         self._waiting_at = None
@@ -57,7 +60,8 @@ class AckGap:
         fetched_ms = self._donor.last_fetch_ms(store)
         # A busy node repeats its last Ack (O11). One that keeps asking for entries is not busy: they do not reach it.
         is_fetching = fetched_ms is not None and now_ms - fetched_ms <= FETCHING_MS
-        gap_ms = self._waited_ms if is_fetching else self._unacknowledged_ms
+        # The time before the wait began does not count, or an idle peer would have less than `limit_ms` for its sync.
+        gap_ms = self._waited_ms if is_fetching else min(self._waited_ms, self._unacknowledged_ms)
         allowed_ms = limit_ms + OWN_SYNCS_ALLOWED * self._local.environment.sync_ms
         excess_ms = gap_ms - allowed_ms
         if excess_ms < 0:

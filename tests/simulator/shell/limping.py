@@ -27,7 +27,7 @@ from simulator.witness import ScriptedWitness
 ISOLATION_MS = 1_500
 FLUSH_SYNCS = 3
 CHECKPOINT_SYNCS = 4
-CHECKPOINT_SHARE = 0.05  # of the saves
+CHECKPOINT_SAVES = 20  # a real checkpoint follows a fixed amount of data, too, so two never come in quick succession
 STANDBY_SHARE = 0.3  # of the faults, which end the run with a standby of the primary instead of a repair
 MOVE_S_MAX = 45  # until a primary with a much slower disk has given its role away
 
@@ -58,6 +58,7 @@ class LimpingNode(Node):
         self.sync_ends_ms = []  # the future times at which it feeds the watchdog
         self.keepalive = Keepalive()
         self._sync_time = SyncTime()
+        self._save_count = sim.disk_rng.randrange(CHECKPOINT_SAVES)
 
     @property
     def is_busy(self):
@@ -77,7 +78,8 @@ class LimpingNode(Node):
         super().save(save)
         self._sync_time.observe(self.sync_ms / 1000, 0)
         sync_count = FLUSH_SYNCS if save.changes else 1
-        if self.sim.disk_rng.random() < CHECKPOINT_SHARE:
+        self._save_count += 1
+        if self._save_count % CHECKPOINT_SAVES == 0:
             sync_count += CHECKPOINT_SYNCS
         for _ in range(sync_count if self.sync_ms else 0):
             self.paused_until_ms += self.sync_ms

@@ -157,14 +157,29 @@ def test_the_primarys_own_stall_is_not_the_peers_fault():
 
 
 @pytest.mark.parametrize("lost", [BLOCKED_CONNECTION, LOST_ENTRIES])
-def test_the_primarys_stalls_do_not_restart_the_gap(lost):
+@pytest.mark.parametrize("running_ms", [0, TAKEOVER_MS // 2])
+def test_the_primarys_stalls_neither_restart_nor_stop_the_gap(lost, running_ms):
     sim = pair()
     sim.propose("n1", b"waits")
     sim.drop()
-    for _ in range(4):
-        sim.now += TAKEOVER_MS
-        run(sim, TAKEOVER_MS // 2, lost)
+    for _ in range(8):
+        sim.tick()
+        sim.now += TAKEOVER_MS // 2  # the peer's messages wait meanwhile
+        sim.flow_except("n1", "n2", lost)
+        run(sim, running_ms, lost)
     assert is_alone(sim)
+
+
+def test_an_ack_just_before_a_stall_of_the_primary_restarts_the_gap():
+    sim = pair()
+    n1, n2 = sim.replica("n1"), sim.replica("n2")
+    repeated = Ack(n1.primary.epoch, n2.backup.matched, 0)
+    sim.propose("n1", b"waits")
+    run(sim, TAKEOVER_MS - 150, BLOCKED_CONNECTION)
+    n1.step(n2.local.member, repeated, sim.now)
+    sim.now += 600
+    run(sim, TAKEOVER_MS // 2, BLOCKED_CONNECTION)
+    assert not n1.probation.is_member_holding_writes_up(sim.now) and not is_alone(sim)
 
 
 def test_a_peer_that_has_stopped_voting_is_not_dropped():
