@@ -55,7 +55,9 @@ QUICK = Stage("quick", "tests/unit tests/simulator tests/manual tests/compatibil
 CORE = Stage("core", "tests/unit/core", is_covered=True)
 UNIT = Stage("unit", "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility")
 SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/search tests/scores")
-PROCESSES = Stage("processes", "tests/faults tests/processes --ignore=tests/processes/install", has_own_network=True)
+PROCESS_TESTS = "tests/faults tests/processes --ignore=tests/processes/install"
+PROCESSES = Stage("processes", f"{PROCESS_TESTS} -m 'not alone'", has_own_network=True)
+ALONE = Stage("alone", f"{PROCESS_TESTS} -m alone", has_own_network=True)
 INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
 THREE_NODES = cluster("three-nodes", "three_nodes")
 TWO_NODES = cluster("two-nodes", "two_nodes")
@@ -81,6 +83,7 @@ LANES = {
     "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
+LAST_STAGES = {"long": [ALONE], "release": [ALONE]}  # they begin once all lanes have finished
 
 
 def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
@@ -252,16 +255,17 @@ def main() -> int:
     records, lanes = prepare_run(args.depth, args.resume), LANES[args.depth]
     if args.case:
         os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", args.case])
-    stages = dict.fromkeys(stage for lane in lanes for stage in lane)
+    last_stages = LAST_STAGES.get(args.depth, [])
+    stages = dict.fromkeys(stage for lane in (*lanes, last_stages) for stage in lane)
     for stage in stages:
         StageRecords(records / stage.name).start_run()
     skipped = [stage for stage in stages if stage.needs_root and (args.fast or os.geteuid() != 0)]
     if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, lanes would share ports
-        lanes = [list(stages)]
+        lanes = [[stage for stage in stages if stage not in last_stages]]
     lanes = [[stage for stage in lane if stage not in skipped] for lane in lanes]
     resume_command = " ".join(["tests/run", *(arg for arg in sys.argv[1:] if arg != "--resume"), "--resume"])
     try:
-        finished = run(lanes, args.depth, records)
+        finished = run(lanes, args.depth, records) + run([list(last_stages)], args.depth, records)
     except KeyboardInterrupt:
         print(f"\n!! INTERRUPTED. To resume: {resume_command}")
         return 130

@@ -41,7 +41,8 @@ def bystanders(gateway):
             machine = ProcessorTime()
             is_over.wait(LEASE_S / 3)  # as etcd's clients do
             renewals.request("POST", "/v3/lease/keepalive", to_json({"ID": lease}), {"Authorization": gateway.token})
-            assert int(json.loads(renewals.getresponse().read())["result"].get("TTL", 0)) > 0
+            reply = json.loads(renewals.getresponse().read())
+            assert int(reply.get("result", {}).get("TTL", 0)) > 0, reply
             assert not is_overdue(machine.passed_s, LEASE_S, machine), f"a lease of {LEASE_S} s would expire: {machine}"
 
     def follow():

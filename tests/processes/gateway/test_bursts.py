@@ -32,6 +32,8 @@ NODE_MIB, STREAMS_NODE_MIB = 512, 1024
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
+# Beside other stages, the gateway may get so little processor time that an iteration of 0.1 s outlasts that limit.
+LONG_AND_ALONE = (only_long, pytest.mark.alone)
 UNSERVED = {DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE, 429, 503, 504}
 # Runs in the gateway, and writes the processor time of its longest loop iteration so far to a file.
 MEASURE = """
@@ -48,9 +50,6 @@ serve.keep_threads_from_preempting = lambda: last_step() or tick(time.thread_tim
 """
 # The daemon derives its budget from this limit, and would fail if it went beyond it.
 LIMIT_MEMORY = "import resource; resource.setrlimit(resource.RLIMIT_DATA, ({size},) * 2)"
-# Beside other tests, the node gets a fraction of a core. A busy daemon with its priority would leave the gateway a
-# tenth of that, so that an iteration of 0.1 s of processor time would outlast the guardian's limit.
-SAME_PRIORITY = {"daemon_process.DAEMON_NICE": 0}
 USE_GATEWAY = """
 from food.guardian import guardian
 usual = guardian.package_command
@@ -70,7 +69,7 @@ def start_gateway(node, node_mib=NODE_MIB):
     constants = {"food.gateway.memory.budget.PART": 2**40, "food.gateway.memory.budget.BYTES_MIN": budget_bytes}
     script = node.directory / "gateway.py"
     script.write_text(launcher("food.gateway", constants, MEASURE.format(path=str(node.directory / "iterations"))))
-    node.set_constants(SAME_PRIORITY, USE_GATEWAY.format(argv=[sys.executable, str(script), "--hosts", "food.gateway"]))
+    node.set_constants({}, USE_GATEWAY.format(argv=[sys.executable, str(script), "--hosts", "food.gateway"]))
     node.set_daemon_constants({}, LIMIT_MEMORY.format(size=node_mib * MIB))
     node.environment["OCF_RESKEY_etcd_port"] = str(PORT)
     node.up()
@@ -118,7 +117,7 @@ def test_every_method_has_a_request():
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name == "nested transactions" else only_long) for name in KINDS]
+    "name", [pytest.param(name, marks=() if name == "nested transactions" else LONG_AND_ALONE) for name in KINDS]
 )
 def test_a_burst_harms_no_process_and_no_other_client(real, name):
     gateway = start_gateway(real)
