@@ -139,7 +139,8 @@ def many_files():
 @pytest.mark.parametrize(
     ("name", "protocol"),
     [
-        (name, protocol)
+        # A bystander's first query of the history follows one large query of each of those watchers.
+        pytest.param(name, protocol, marks=LONG_AND_ALONE if name == "stopped watchers that catch up" else ())
         for name, load in LOADS.items()
         for protocol in (GRPC, JSON, JSON_HTTP1)
         if not (load.further and protocol == JSON_HTTP1)  # in HTTP/1, no request can follow a response
