@@ -1,7 +1,8 @@
 """A burst of any kind of etcd call is slow or refused, but harms no process and no other client (protocol.md, G5).
 
 Neither do streams and watches, however many there are, and whether or not they are read (G6 and W8).
-The real guardian supervises the daemon and the gateway, and would kill either if it stalled.
+The real guardian supervises the daemon and the gateway, and would kill either if it stalled. The long variants run
+alone: beside other stages, the gateway may get so little processor time that an iteration of 0.1 s counts as a stall.
 """
 
 import contextlib
@@ -32,7 +33,6 @@ NODE_MIB, STREAMS_NODE_MIB = 512, 1024
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
-# Beside other stages, the gateway may get so little processor time that an iteration of 0.1 s outlasts that limit.
 LONG_AND_ALONE = (only_long, pytest.mark.alone)
 UNSERVED = {DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE, 429, 503, 504}
 # Runs in the gateway, and writes the processor time of its longest loop iteration so far to a file.
@@ -136,11 +136,11 @@ def many_files():
 
 
 @only_long
+@pytest.mark.alone
 @pytest.mark.parametrize(
     ("name", "protocol"),
     [
-        # A bystander's first query of the history follows one large query of each of those watchers.
-        pytest.param(name, protocol, marks=LONG_AND_ALONE if name == "stopped watchers that catch up" else ())
+        (name, protocol)
         for name, load in LOADS.items()
         for protocol in (GRPC, JSON, JSON_HTTP1)
         if not (load.further and protocol == JSON_HTTP1)  # in HTTP/1, no request can follow a response
@@ -153,6 +153,7 @@ def test_streams_harm_no_process_and_no_other_client(real, many_files, name, pro
 
 
 @only_long
+@pytest.mark.alone
 @pytest.mark.parametrize("name", OWN_LOADS)
 def test_watches_of_own_clients_harm_no_process_and_no_other_client(real, many_files, name):
     gateway, load = start_gateway(real, STREAMS_NODE_MIB), OWN_LOADS[name]
