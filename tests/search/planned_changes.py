@@ -202,7 +202,8 @@ class Service:
         """
         world = self._world
         interims = {name for name, node in world.nodes.items() if node.core.takeover.is_interim}
-        self._rightful_interims = {
+        stopped = {name for name in self._rightful_interims if not world.nodes[name].is_up}  # a claim may be in flight
+        self._rightful_interims = stopped | {
             name for name in interims if name in self._rightful_interims or self._may_serve(name)
         }
         record = world.witness_record(max(world.memberships()))

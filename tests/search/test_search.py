@@ -204,6 +204,16 @@ def test_a_disarmed_node_waits_for_the_fencing_of_a_peer_that_was_stopped_cleanl
     assert any(node.leads for node in world.nodes.values())
 
 
+def test_a_claim_that_was_sent_before_a_standby_may_land_after_the_stop():
+    world = new_world(ALL_CONFIGURATIONS["takeover-two"])
+    actions = [
+        *[("let_pacemaker_manage", "n1", 2_000, 200, True), ("strike", "n1", "kill"), ("await_events", "n1", 1)],
+        *[("configure", "n2", "standby"), ("expect_service", "n1")],
+    ]
+    assert replay(world, actions) is None
+    assert world.witness_record(max(world.memberships())).claimant_node == "n2"
+
+
 @only_long
 @pytest.mark.parametrize("defect", DEFECTS | TAKEOVER_DEFECTS)
 def test_the_search_finds_a_seeded_defect(defect):
