@@ -1,8 +1,7 @@
 """A burst of any kind of etcd call is slow or refused, but harms no process and no other client (protocol.md, G5).
 
 Neither do streams and watches, however many there are, and whether or not they are read (G6 and W8).
-The real guardian supervises the daemon and the gateway, and would kill either if it stalled. The long variants run
-alone: beside other stages, the gateway may get so little processor time that an iteration of 0.1 s counts as a stall.
+The real guardian supervises the daemon and the gateway, and would kill either if it stalled.
 """
 
 import contextlib
@@ -19,7 +18,7 @@ from processes.gateway.call_outcomes import METHODS
 from processes.gateway.stream_kinds import GRPC, JSON, JSON_HTTP1, LOADS, OWN_LOADS, polling, put_small
 from support.agent_node import launcher
 from support.gateways import Endpoint
-from support.marks import only_long
+from support.marks import alone_if_long, only_long
 from support.memory import MIB, Growth, mib
 from support.real_node import ADDRESS, RealNode
 from support.waiting import eventually
@@ -27,13 +26,14 @@ from support.waiting import eventually
 from food.gateway.proto.deadlines import DEADLINE_EXCEEDED
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE
 
+pytestmark = alone_if_long  # beside other stages, an iteration of 0.1 s of processor time can count as a stall
+
 PORT = 23_798
 CONNECTIONS, DEADLINE_S = 32, 5
 NODE_MIB, STREAMS_NODE_MIB = 512, 1024
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
-LONG_AND_ALONE = (only_long, pytest.mark.alone)
 UNSERVED = {DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE, 429, 503, 504}
 # Runs in the gateway, and writes the processor time of its longest loop iteration so far to a file.
 MEASURE = """
@@ -117,7 +117,7 @@ def test_every_method_has_a_request():
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name == "nested transactions" else LONG_AND_ALONE) for name in KINDS]
+    "name", [pytest.param(name, marks=() if name == "nested transactions" else only_long) for name in KINDS]
 )
 def test_a_burst_harms_no_process_and_no_other_client(real, name):
     gateway = start_gateway(real)
@@ -136,7 +136,6 @@ def many_files():
 
 
 @only_long
-@pytest.mark.alone
 @pytest.mark.parametrize(
     ("name", "protocol"),
     [
@@ -153,7 +152,6 @@ def test_streams_harm_no_process_and_no_other_client(real, many_files, name, pro
 
 
 @only_long
-@pytest.mark.alone
 @pytest.mark.parametrize("name", OWN_LOADS)
 def test_watches_of_own_clients_harm_no_process_and_no_other_client(real, many_files, name):
     gateway, load = start_gateway(real, STREAMS_NODE_MIB), OWN_LOADS[name]

@@ -14,6 +14,9 @@ from support.etcd_judge import HistoryError, judge
 from support.gateways import Gateway, gateway_of, gateways
 from support.load_process import EtcdLoadProcess
 from support.long import SEED, size
+from support.marks import alone_if_long
+
+pytestmark = alone_if_long
 
 OPTIONS = "--rate", 400, "--seed", SEED
 BROKEN_GATEWAY = str(Path(__file__).with_name("broken_gateway.py"))
