@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-
 from support.long import LONG
 
 only_long = pytest.mark.long  # it repeats a kind of fault that the plain run has, or it takes too long for that
