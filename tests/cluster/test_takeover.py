@@ -216,8 +216,13 @@ def test_a_command_that_begins_during_a_short_takeover_ends_well(ready, command)
                 "restart": "foodctl restart --yes",
                 "standby": f"pcs node standby {interim} --wait; pcs node unstandby {interim}",
             }[command]
-            ready.sh(interim, script, timeout_s=600)
+            done = ready.lab.run(interim, ["sh", "-ec", script], check=False, timeout_s=600)
         ready.settle()
+        # pcs refuses a move if it starts so slowly that it reads the CIB between a demote and a promote.
+        assert done.returncode == 0 or "as it is not running at the moment" in done.stderr, done
+        if done.returncode and ready.primary() != interim:
+            ready.sh(interim, script, timeout_s=600)
+            ready.settle()
         wait_served(ready, load)
         restarted = {node for node, pid in daemons(ready).items() if pid != before[node]}
         assert restarted == {"move": set(), "restart": set(ready.hosts), "standby": {interim}}[command]
