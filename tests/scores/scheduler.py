@@ -68,6 +68,8 @@ class Scheduler:
                 name = name.removeprefix("--set-parameter=")
                 pairs = self.root.find(f".//clone[@id='{clone}']/meta_attributes")
                 ET.SubElement(pairs, "nvpair", id=f"{clone}-{name}", name=name, value=value)
+            case ["attrd_updater", "--refresh"]:
+                pass  # here, the CIB always has what attrd has
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
                 self.result(node, "asyncmon", 0, 1)
             case _:
