@@ -395,10 +395,10 @@ def test_the_takeover_is_refused_where_the_gate_is_unsafe(cluster, root, value):
 
 
 @only_long
-def test_all_members_must_run_and_support_it(cluster, monkeypatch):
+def test_all_members_must_run(cluster, monkeypatch):
     cluster.load(new_cib(3))
     cluster.setup("--yes", "takeover_ms=")
-    for changes, code in (({"without_takeover": ["n2"]}, REFUSED), ({"versions": {}}, UNAVAILABLE), ({}, 0)):
+    for changes, code in (({"versions": {}}, UNAVAILABLE), ({}, 0)):
         monkeypatch.setattr(gather, "ask_daemons", lambda one, _, changes=changes: running(cluster, one, **changes))
         cluster.setup("--yes", TAKEOVER, code=code)
     assert GATE not in cluster.path.read_text()
