@@ -596,10 +596,11 @@ class Faults:
     @contextlib.contextmanager
     def _moving(self, node: str, target: str) -> Iterator[None]:
         """Move the role with pcs while the body runs. If pcs fails, clear its constraint."""
-        moved, options = (neighbors.ANCHOR, []) if neighbors.is_colocated(self.cluster) else (CLONE, ["--promoted"])
+        moved, argv = CLONE, ["pcs", "resource", "move", CLONE, target, "--promoted"]
+        if neighbors.is_colocated(self.cluster):
+            moved, argv = neighbors.ANCHOR, neighbors.move_command(target)
         end = Command(("pcs", "resource", "clear", moved))
         self._undo_commands.append(end)
-        argv = ["pcs", "resource", "move", moved, target, *options]
         with self.lab.popen(node, argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as pcs:
             try:
                 yield

@@ -70,6 +70,13 @@ def create(cluster: Cluster, seed: int) -> None:
     cluster.settle()
 
 
+def move_command(target: str) -> list[str]:
+    """Return the command that moves the anchor. It first weakens the preference, or pcs would refuse the move."""
+    xml = f'<rsc_location id="{ANCHOR}-prefers" score="{PREFERENCES[0]}"/>'
+    script = f"cibadmin --modify --scope constraints --xml-text '{xml}' && exec pcs resource move {ANCHOR} {target}"
+    return ["sh", "-c", script]
+
+
 def is_colocated(cluster: Cluster) -> bool:
     """Return whether Pacemaker promotes food only on the anchor's node."""
     xpath = f"//rsc_colocation[@id='{COLOCATION}'][@score='INFINITY']"
