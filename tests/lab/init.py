@@ -176,6 +176,9 @@ def shut_down(services: dict[int, str]) -> None:
     """Stop Pacemaker, which stops the resources, and then Corosync."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     deadline = time.monotonic() + SHUTDOWN_S
+    # A test may have started Pacemaker again, whose process has then become a child of this one.
+    found = subprocess.run(["pgrep", "--parent=1", "--exact", "pacemakerd"], capture_output=True, check=False)
+    services.update(dict.fromkeys(map(int, found.stdout.split()), "pacemakerd"))
     for name in ("pacemakerd", "corosync"):
         for pid in [pid for pid, service in services.items() if service == name]:
             log_line(f"stopping {name}")

@@ -18,6 +18,8 @@ CLIENTS_LAG_S = 1.0  # by which the clients' gap may exceed a pause, because the
 MEASURE_S = 0.5  # by which a row's beginning or end may be wrong
 REACTION_S = 5.0  # a stop this soon after a failure is the recovery from it
 EARLIER_S = 15.0  # Pacemaker may act on a failure that it has recorded this long before a round
+HANDOVER_S = 5.0  # a demoted primary serves on while its successor asks the scheduler
+LEAD_S = {Cause.RESOURCE_FAILED: EARLIER_S, Cause.MOVED: HANDOVER_S}  # by which a log's line may precede its row
 
 KILLS = {"kill", "kill_guardian", "kill_both", "maintenance"}
 POWER_LOSSES = {"power_off", "disk_lost"}
@@ -220,7 +222,7 @@ class Judge:
             began, ended = row.pause
             if cause == Cause.STOPPED and self._is_logged(Cause.RESOURCE_FAILED, subject, (began - REACTION_S, began)):
                 return f"Pacemaker has stopped food on {subject} because of a failure"
-            since = began - (EARLIER_S if cause == Cause.RESOURCE_FAILED else MEASURE_S)
+            since = began - LEAD_S.get(cause, MEASURE_S)
             spans = [(since, ended + MEASURE_S), *(period.span for period in periods)]
             if any(self._is_logged(cause, subject, span) for span in spans):
                 return ""
