@@ -55,6 +55,13 @@ def test_a_log_confirms_a_cause():
     assert mismatches(TRUE | {"cause": "fenced"}, lines=[line._replace(at=15.0)]) == []
 
 
+@pytest.mark.parametrize(
+    ("fault", "exited_at", "is_true"), [("cut_food", 31.0, True), ("cut_food", 33.0, False), ("stop", 31.0, False)]
+)
+def test_a_crash_just_after_a_cut_may_be_named_as_the_cause(fault, exited_at, is_true):
+    assert (mismatches(TRUE, fault=fault, lines=[Line(exited_at, "n1", "the daemon exited")]) == []) == is_true
+
+
 def test_the_recovery_from_a_failure_is_no_planned_stop():
     lines = [
         Line(10.0, "n1", "food daemon: stopped"),

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from cluster.nemesis.plan import CUTS
+
 from food.conditions.timeline import PAUSE_MS_MIN, Cause
 
 CLIENTS_LAG_S = 1.0  # by which the clients' gap may exceed a pause, because they have to find the primary
@@ -19,6 +21,7 @@ MEASURE_S = 0.5  # by which a row's beginning or end may be wrong
 REACTION_S = 5.0  # a stop this soon after a failure is the recovery from it
 EARLIER_S = 15.0  # Pacemaker may act on a failure that it has recorded this long before a round
 HANDOVER_S = 5.0  # a demoted primary serves on while its successor asks the scheduler
+RECONNECT_S = 2.0  # after the end of a cut's round, the primary may not have heard its peer yet
 LEAD_S = {Cause.RESOURCE_FAILED: EARLIER_S, Cause.MOVED: HANDOVER_S}  # by which a log's line may precede its row
 
 KILLS = {"kill", "kill_guardian", "kill_both", "maintenance"}
@@ -224,6 +227,8 @@ class Judge:
                 return f"Pacemaker has stopped food on {subject} because of a failure"
             since = began - LEAD_S.get(cause, MEASURE_S)
             spans = [(since, ended + MEASURE_S), *(period.span for period in periods)]
+            if cause == Cause.CRASHED and kinds.intersection(CUTS):  # the primary cannot tell that from a hung daemon
+                spans.append((ended, periods[-1].span[1] + RECONNECT_S))
             if any(self._is_logged(cause, subject, span) for span in spans):
                 return ""
             return f"neither a fault nor a log shows that for {subject}"
