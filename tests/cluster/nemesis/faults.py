@@ -462,6 +462,7 @@ class Faults:
             for node in pending:
                 self._note_help(Limit.STUCK_NODE, f"{node} stayed pending: booted")
             fenced += pending
+            self._fence_after_maintenance(view)
         if back := [node for node in off if not self._may_have_quorum(on) or node in fenced]:
             self.before_boot()
             self.lab.start(*back)
@@ -479,6 +480,16 @@ class Faults:
                 self._note_help(Limit.FAILED_START, f"a failed start on {node}: cleaned up")
                 self._command("crm_resource", "--cleanup", "--resource", RESOURCE, "--node", node)
         return True
+
+    def _fence_after_maintenance(self, view: ElementTree.Element | None) -> None:
+        """Fence a node that is still waiting to fence its peer, if maintenance mode has kept that peer from acting."""
+        event = None if view is None else view.find("fence_history/fence_event[@status='pending']")
+        kinds = {kind for kind, _ in self.injected}
+        if event is None or "maintenance" not in kinds or Limit.PEER_NOT_FENCED in self.excuses:
+            return
+        waiting, serving = event.attrib["origin"], event.attrib["target"]
+        self._note_help(Limit.PEER_NOT_FENCED, f"{waiting} was waiting to fence {serving}: fenced by hand")
+        self._command("pcs", "stonith", "fence", waiting, node=serving)
 
     def _shorten_probation(self, elapsed_s: float) -> None:
         """End a probation by restarting food on that node, once the run has seen the longest one.

@@ -21,6 +21,7 @@ class Limit(Enum):
     FAILED_START = "food has failed to start on a node"
     STUCK_NODE = "Pacemaker does not take a running node back in"
     OLD_FAILURE = "crm_mon still lists an old failure of food"
+    PEER_NOT_FENCED = "A node that serves alone fails to fence its peer"
     # A disk is lost only while all other nodes are healthy.
     LOST_DISKS = "The disks of a majority are lost"
     LOST_SOLE_DISK = "The disk of a node that [continues alone]"
