@@ -55,10 +55,10 @@ class JsonCalls:
         method = self._api.by_json_path.get(stream.headers.call)
         if stream.request_event:
             stream.request_event.set()
-        elif stream.ended and method and method.streaming:  # it would keep a reservation for as long as it is open
-            stream.task = asyncio.create_task(self._handle(stream))
         elif stream.ended:
             memory = streams.response_memory.get(method.response.name) if method else self._endpoint_memory
+            if method and method.streaming:  # it would keep a reservation for as long as it is open
+                memory = None
             handler = streams.respond_with_reservation(memory, self._handle, stream) if memory else self._handle(stream)
             stream.task = asyncio.create_task(handler)
         elif method and method.streaming and not method.server_streaming and stream.headers.length is None:

@@ -258,6 +258,20 @@ async def test_json_waits_while_its_client_does_not_read_large_answers():
 
 
 @running
+async def test_open_json_streams_keep_no_reservation_for_large_answers():
+    waiter, count = Waiter(), 2 * answers_module.READS_MAX
+
+    async def observe(requests):
+        yield {}
+        await waiter.method.unary({})
+
+    wire = Wire(observe=Method(PUT, SCHEMAS["LeaderResponse"], streaming=observe, server_streaming=True))
+    for number in range(count):
+        wire.send(2 * number + 1, grpc_fields("/v3/observe")[:3], b"{}")
+    await until(lambda: waiter.begun == count)
+
+
+@running
 async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
     waiter = Waiter()
     wire = Wire(window=0, put=waiter.method)
