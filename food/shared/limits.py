@@ -88,7 +88,10 @@ class Limit(Enum):
     )
     # From half of each of these on, a connection may have to wait, or be refused or ended.
     ETCD_STREAMS = LimitEntry(
-        "for open etcd streams and watches", f"close some, {_MORE_MEMORY}", warn_percent=40, is_bytes=True
+        "for open etcd streams and watches",
+        "close some, or spread the clients over the nodes",
+        warn_percent=40,
+        is_bytes=True,
     )
     ETCD_NEW_EVENTS = LimitEntry(
         "for new events that etcd watchers have not read",

@@ -21,6 +21,9 @@ from food.gateway.memory.pool import GUARANTEED_BYTES, Charge, Pool
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError
 
 STREAM_BYTES = 16 * 1024  # an open stream's tasks and objects
+# The garbage collector stops the event loop while it scans all open streams, so their number must not grow with the
+# node's memory.
+OPEN_BYTES_MAX = 2_048 * MIB
 RENEWAL_BYTES, RENEWALS_MAX = 4 * 1024, 2_048  # in flight at the daemons
 # The size of a reply from the history is unknown in advance, so each query reserves an estimate.
 FETCH_BYTES_MIN, FETCHES_MAX = 2 * MIB, 32
@@ -41,7 +44,7 @@ Result = TypeVar("Result")
 class StreamMemory:
     def __init__(self, budget_bytes: int, on_refusal: Callable[[str, str], None] = lambda reason, text: None):
         """Derive the pools from the size of the budget for large calls. `on_refusal` counts and logs a refusal."""
-        self.open = Pool(2 * budget_bytes)  # streams and watches themselves
+        self.open = Pool(min(2 * budget_bytes, OPEN_BYTES_MAX))  # streams and watches themselves
         self.live = Pool(budget_bytes // 2)  # the feed's events, and other responses in the streams' queues
         self.history = Pool(budget_bytes // 2)  # the events of watches that catch up
         self.copies = Pool(budget_bytes // 4)  # large values that are read or encoded for one response
@@ -65,7 +68,7 @@ class StreamMemory:
         self._on_refusal(
             "streams",
             f"open streams and watches take {self.open.bytes // MIB} of {self.open.bytes_max // MIB} MiB,"
-            f" and this connection has {held // MIB} MiB of them; close some, or give the node more memory",
+            f" and this connection has {held // MIB} MiB of them; close some, or spread the clients over the nodes",
         )
         raise EtcdError(*TOO_MANY)
 

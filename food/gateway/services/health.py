@@ -97,7 +97,7 @@ async def watch(identity: Identity, requests: AsyncIterator[Message]) -> AsyncGe
     while True:
         state = SERVICE_UNKNOWN if request["service"] else _state(identity)
         if state == last_sent:
-            await identity.health_changed.wait()
+            await identity.wait_for_health_change()
         else:
             last_sent = state
             yield {"status": state}

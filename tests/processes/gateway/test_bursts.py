@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from processes.gateway.bystanders import LOAD_S, apply_load, bystanders, check_new_watch
-from processes.gateway.call_kinds import KINDS, SMALL, Calls, prepare
+from processes.gateway.call_kinds import KINDS, OK, SMALL, Calls, Kind, prepare
 from processes.gateway.call_outcomes import METHODS
 from processes.gateway.stream_kinds import GRPC, JSON, JSON_HTTP1, LOADS, OWN_LOADS, polling, put_small
 from support.agent_node import launcher
@@ -30,7 +30,8 @@ pytestmark = alone_if_long  # beside other stages, an iteration of 0.1 s of proc
 
 PORT = 23_798
 CONNECTIONS, DEADLINE_S = 32, 5
-NODE_MIB, STREAMS_NODE_MIB = 512, 1024
+NODE_MIB, STREAMS_NODE_MIB, LARGE_NODE_MIB = 512, 1024, 16_384
+STREAMS_PER_CONNECTION = 3_000
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
@@ -125,6 +126,22 @@ def test_a_burst_harms_no_process_and_no_other_client(real, name):
         statuses = send_burst(gateway, KINDS[name])
     print(statuses)
     assert statuses.keys() - UNSERVED and not statuses.keys() & {INTERNAL, 500}, statuses
+
+
+@only_long
+@pytest.mark.parametrize(
+    "kind",
+    [KINDS["Health/Watch"], Kind("Watch/Watch", lambda n: {"create_request": {"key": b"idle/%d" % n}})],
+    ids=lambda kind: kind.method,
+)
+def test_streams_that_end_at_once_harm_no_process_and_no_other_client(real, kind):
+    """A large node admits many streams, and all of them end if a proxy in front of it restarts."""
+    gateway = start_gateway(real, LARGE_NODE_MIB)
+    with unharmed_processes(real, LARGE_NODE_MIB), bystanders(gateway), contextlib.ExitStack() as stack:
+        for _ in range(CONNECTIONS):
+            calls = stack.enter_context(contextlib.closing(Calls(gateway)))
+            calls.send(calls.encode((kind, number) for number in range(STREAMS_PER_CONNECTION)))
+            assert {*calls.wait()} == {OK}
 
 
 @pytest.fixture
