@@ -25,7 +25,6 @@ from food.gateway.proto.messages import Message
 from food.gateway.proto.methods import BIDIRECTIONAL, WAITING
 
 SLICE_S = 0.05
-CANCELED_CALL_S = 50e-6  # a call's tasks take about this long to end
 WAKE_MAX = 32  # waiters of one lane that may try to go on in one iteration
 SMALL_REQUEST_BYTES_MAX = 512
 WEIGHT_MAX = 2_048  # of one lane's running calls; an operation on one key weighs 1
@@ -128,10 +127,6 @@ class Scheduler:
         self._begin_slice()
         self._request_round()
         return True
-
-    def count_canceled_calls(self, count: int) -> None:
-        """Shorten the slice by the time that canceled calls will take to end, which the clock does not show yet."""
-        self._slice_ends_at -= count * CANCELED_CALL_S
 
     def admits_fast_call(self) -> bool:
         return self.fast_calls < FAST_CALLS_MAX and self.has_time()

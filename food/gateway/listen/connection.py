@@ -238,6 +238,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._closed = True
+        self._policy.connections.discard(self)
         self._policy.guests.pop(self, None)
         self._policy.certified.pop(self, None)
         if self._api:
@@ -245,18 +246,5 @@ class Connection(asyncio.Protocol):
         if self._resumption:
             cancel_and_free(self._resumption)
             self._resumption = None
-        if isinstance(self._protocol, Http2) and not self._policy.api.scheduler.has_time():
-            self._resumption = asyncio.create_task(self._end_calls_in_turn())
-        else:
-            self._end_calls()
-
-    async def _end_calls_in_turn(self) -> None:
-        """Wait until the event loop has time: many connections with thousands of streams each can end at once."""
-        await self._policy.api.scheduler.wait_for_time("close")
-        self._resumption = None
-        self._end_calls()
-
-    def _end_calls(self) -> None:
-        self._policy.connections.discard(self)
         if self._protocol:
             self._protocol.lost()

@@ -21,9 +21,9 @@ from food.gateway.memory.pool import GUARANTEED_BYTES, Charge, Pool
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError
 
 STREAM_BYTES = 16 * 1024  # an open stream's tasks and objects
-# The garbage collector stops the event loop while it scans all open streams, so their number must not grow with the
-# node's memory.
-OPEN_BYTES_MAX = 2_048 * MIB
+# Some work covers all open streams in one iteration of the event loop: a full garbage collection, or their end when all
+# connections close. At about 30 microseconds for a stream, this maximum keeps that near a second.
+OPEN_BYTES_MAX = 512 * MIB
 RENEWAL_BYTES, RENEWALS_MAX = 4 * 1024, 2_048  # in flight at the daemons
 # The size of a reply from the history is unknown in advance, so each query reserves an estimate.
 FETCH_BYTES_MIN, FETCHES_MAX = 2 * MIB, 32

@@ -154,7 +154,6 @@ class Http2:
     def lost(self) -> None:
         self._streams.writable.set()  # wake finished calls that wait for the socket
         self._grpc.close()
-        self._api.scheduler.count_canceled_calls(len(self._streams.open))
         for stream in [*self._streams.open.values()]:
             self._streams.forget(stream)
 

@@ -31,7 +31,7 @@ pytestmark = alone_if_long  # beside other stages, an iteration of 0.1 s of proc
 PORT = 23_798
 CONNECTIONS, DEADLINE_S = 32, 5
 NODE_MIB, STREAMS_NODE_MIB, LARGE_NODE_MIB = 512, 1024, 16_384
-STREAMS_PER_CONNECTION = 3_000
+STREAMS_PER_CONNECTION = 3_000  # a large node has the memory for all of them, but its gateway lacks the time
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
@@ -135,13 +135,14 @@ def test_a_burst_harms_no_process_and_no_other_client(real, name):
     ids=lambda kind: kind.method,
 )
 def test_streams_that_end_at_once_harm_no_process_and_no_other_client(real, kind):
-    """A large node admits many streams, and all of them end if a proxy in front of it restarts."""
-    gateway = start_gateway(real, LARGE_NODE_MIB)
+    """All streams of a large node end if a proxy in front of it restarts."""
+    gateway, statuses = start_gateway(real, LARGE_NODE_MIB), Counter()
     with unharmed_processes(real, LARGE_NODE_MIB), bystanders(gateway), contextlib.ExitStack() as stack:
         for _ in range(CONNECTIONS):
             calls = stack.enter_context(contextlib.closing(Calls(gateway)))
             calls.send(calls.encode((kind, number) for number in range(STREAMS_PER_CONNECTION)))
-            assert {*calls.wait()} == {OK}
+            statuses.update(calls.wait())
+    assert statuses.keys() == {OK, RESOURCE_EXHAUSTED} and statuses[OK] > 25_000, statuses
 
 
 @pytest.fixture

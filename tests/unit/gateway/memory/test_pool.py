@@ -74,6 +74,10 @@ async def test_results_that_are_larger_than_expected_do_not_pile_up():
         kept.clear()
 
 
+def test_more_memory_admits_no_more_streams_than_the_event_loop_can_handle_at_once():
+    assert StreamMemory(4_096 * MIB).open.bytes_max == streams.OPEN_BYTES_MAX
+
+
 @virtually
 async def test_queries_that_wait_for_a_silent_member_hold_up_no_other():
     memory = StreamMemory(64 * MIB)
