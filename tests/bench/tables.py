@@ -479,12 +479,17 @@ def _headline_latencies(results: Results) -> Iterator[list[str]]:
 
 def _slower_tasks(results: Results) -> Iterator[str]:
     """Yield a phrase each for small requests and for bulk work, with food's worst ratio, if it is above 1."""
+    small = []
     if found := results.get("small"):
         systems = ["food", "gateway-grpc", *(PAIR_WAYS if _has_pair(found) else ())]
         rates = [_beside_etcd(found, system, kind, clients) for system in systems for kind, clients in _stages(found)]
-        worst = 1 / min(rates)  # each client has one request outstanding, so its time is the inverse of the rate
-        if worst > 1:
-            yield f"small requests on a fast disk, which take up to {ratio(worst)} times as long"
+        small.append(1 / min(rates))  # each client has one request outstanding, so its time is the inverse of the rate
+    if latency := results.get(ORDINARY_DISK, {}).get("latency"):
+        for rounds_ms in latency["medians_ms"].values():
+            ours, theirs = (statistics.median(rounds_ms[system]) for system in README_SYSTEMS)
+            small.append(ours / theirs)
+    if (worst := max(small, default=0)) > 1:
+        yield f"small requests, which take up to {ratio(worst)} times as long"
     if found := results.get("large"):
         medians = [_medians(found, step) for step in ("range_ms", "backup_s", "restore_s", "start_s")]
         worst = max(ours / theirs for ours, theirs in medians)

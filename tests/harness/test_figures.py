@@ -168,7 +168,7 @@ def test_the_readme_names_each_version():
 
 
 def test_the_readme_calls_food_slower_only_where_it_is():
-    small = "small requests on a fast disk, which take up to 2.0 times as long"
+    small = "small requests, which take up to 2.0 times as long"
     bulk = "bulk work such as a backup or a restore of 100,000 keys, which takes up to 220 times as long"
     assert f"food is slower than etcd at {small}, and at {bulk}." in headline(RESULTS)
 
@@ -178,6 +178,9 @@ def test_the_readme_calls_food_slower_only_where_it_is():
 
     rows = [row | {"per_second": 1} if row["system"] == tables.PEER else row for row in RESULTS["small"]["rows"]]
     fast["small"] = RESULTS["small"] | {"rows": rows}
+    assert f"food is slower than etcd at {small}." in headline(RESULTS | fast)  # a lease renewal on an ordinary disk
+
+    fast[tables.ORDINARY_DISK] = RESULTS[tables.ORDINARY_DISK] | {"latency": None}
     assert "slower" not in headline(RESULTS | fast)
 
 
@@ -187,7 +190,7 @@ def test_the_readme_shows_only_what_an_interrupted_run_has_measured(count):
     text = headline(results)
     assert ("Pause in writes" in text) == (tables.DEFAULT_PAUSES in results)
     assert ("Latency" in text) == (tables.ORDINARY_DISK in results)
-    assert ("small requests" in text) == ("small" in results)
+    assert ("small requests" in text) == ("small" in results or tables.ORDINARY_DISK in results)
     assert ("backup" in text) == ("large" in results)
     assert [part for part in tables.README_PARTS if f"--only {part}" in text] == list(tables.README_PARTS[count:])
 
