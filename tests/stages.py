@@ -59,7 +59,8 @@ PROCESS_TESTS = "tests/faults tests/processes --ignore=tests/processes/install"
 PROCESSES = Stage("processes", f"{PROCESS_TESTS} -m 'not alone'", has_own_network=True)
 ALONE = Stage("alone", f"{PROCESS_TESTS} -m alone", has_own_network=True)
 INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
-THREE_NODES = cluster("three-nodes", "three_nodes")
+THREE_NODES = cluster("three-nodes", "three_nodes and not alone")
+CLUSTER_ALONE = cluster("cluster-alone", "three_nodes and alone")
 TWO_NODES = cluster("two-nodes", "two_nodes")
 OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or kubernetes)")
 KUBERNETES = cluster("kubernetes", "kubernetes")
@@ -83,7 +84,7 @@ LANES = {
     "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
-LAST_STAGES = {"long": [ALONE], "release": [ALONE]}  # they begin once all lanes have finished
+LAST_STAGES = {depth: [CLUSTER_ALONE, ALONE] for depth in ("plain", "long", "release")}  # once all lanes have finished
 
 
 def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
@@ -262,10 +263,10 @@ def main() -> int:
     skipped = [stage for stage in stages if stage.needs_root and (args.fast or os.geteuid() != 0)]
     if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, lanes would share ports
         lanes = [[stage for stage in stages if stage not in last_stages]]
-    lanes = [[stage for stage in lane if stage not in skipped] for lane in lanes]
+    *lanes, last_lane = ([stage for stage in lane if stage not in skipped] for lane in (*lanes, last_stages))
     resume_command = " ".join(["tests/run", *(arg for arg in sys.argv[1:] if arg != "--resume"), "--resume"])
     try:
-        finished = run(lanes, args.depth, records) + run([list(last_stages)], args.depth, records)
+        finished = run(lanes, args.depth, records) + run([last_lane], args.depth, records)
     except KeyboardInterrupt:
         print(f"\n!! INTERRUPTED. To resume: {resume_command}")
         return 130

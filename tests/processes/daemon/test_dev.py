@@ -72,12 +72,17 @@ def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
         assert food.get("precious").value == value and process.poll() is None
 
 
+@pytest.mark.alone  # on a busy machine, the same work can take twice the processor time
+def test_the_dev_server_is_up_in_a_second(tmp_path: Path) -> None:
+    with dev(tmp_path) as process:
+        assert processor_s(process.pid) < 1
+
+
 def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp_path: Path) -> None:
     value = bytes(900_000)
     for name in ("secrets", "msgpack"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('imported from the current directory')")
     with dev(tmp_path, "--quota-mib", "2") as process:
-        assert processor_s(process.pid) < 1, "on a machine that is not busy, it must be up in a second"
         with Client(timeout_s=HANG_TIMEOUT_S) as food:
             assert food.put("a", value) and food.put("b", value)
             with pytest.raises(NoSpace, match=r"2\.0 MiB.*quota_mib"):
