@@ -72,7 +72,7 @@ def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
         assert food.get("precious").value == value and process.poll() is None
 
 
-@pytest.mark.alone  # on a busy machine, the same work can take twice the processor time
+@pytest.mark.alone  # on a busy machine, the same work takes more processor time
 def test_the_dev_server_is_up_in_a_second(tmp_path: Path) -> None:
     with dev(tmp_path) as process:
         assert processor_s(process.pid) < 1
