@@ -27,22 +27,3 @@ def interrupt_on_stop_signals(received: list[int]) -> Iterator[None]:
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
-
-
-@contextmanager
-def defer_stop_signals() -> Iterator[None]:
-    """Deliver Ctrl-C, SIGTERM and SIGHUP only at the end of the block.
-
-    This does not block the signals, because a child process would inherit that.
-    """
-    received: list[int] = []
-    stop_signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    numbers = [number for number in stop_signals if signal.getsignal(number) != signal.SIG_IGN]
-    handlers = {number: signal.signal(number, lambda caught, _: received.append(caught)) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
-        if received:
-            signal.raise_signal(received[0])

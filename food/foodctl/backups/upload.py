@@ -12,15 +12,17 @@ import signal
 import stat
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from food.client.errors import OutcomeUnknown
-from food.foodctl.stop_signals import defer_stop_signals, interrupt_on_stop_signals
+from food.foodctl.interface import defer_signals
 
 UPLOAD_PROGRAM = "/etc/food/{}.backup-upload"  # by the clone's name
 UPLOAD_S_MAX = 4 * 3_600  # food-backup@.service allows six hours for the whole backup
+POLL_S = 0.05
 FIRST_LINE_BYTES_MAX = 256  # the kernel reads no more of it
 NOT_FOUND = 127  # env's exit status
 
@@ -47,8 +49,8 @@ def upload(program: Path, backup: Path) -> None:
         _reject_windows_format(program)
         remedy = "make it an executable file whose first line names an installed interpreter, such as #!/bin/sh"
         raise UploadFailed(f"{program} cannot be run ({error.strerror}): {remedy}") from None
-    except subprocess.TimeoutExpired:
-        raise UploadFailed(f"{program} was killed after {UPLOAD_S_MAX:,} s: check the remote storage") from None
+    if status is None:
+        raise UploadFailed(f"{program} was killed after {UPLOAD_S_MAX:,} s: check the remote storage")
     if status == NOT_FOUND:  # as after `#!/usr/bin/env sh`, if a carriage return follows
         _reject_windows_format(program)
     if status:
@@ -98,19 +100,23 @@ def _paths_leading_to(path: Path) -> Iterator[Path]:
             yield from _paths_leading_to(step.parent / step.readlink())
 
 
-def _run(program: Path, backup: Path) -> int:
-    """Run the program, and return its exit status. After a timeout or a stop signal, kill it with its children."""
+def _run(program: Path, backup: Path) -> int | None:
+    """Run the program, and return its exit status, or None after a timeout.
+
+    A timeout or a stop signal kills the program with its children. A stop signal then raises KeyboardInterrupt.
+    """
     argv = [program, backup.absolute()]
     output = sys.__stderr__  # standard output is reserved for foodctl's result, which may be JSON
-    process = None
-    with interrupt_on_stop_signals([]):  # no signal to foodctl's process group reaches the program's session
-        try:
-            with defer_stop_signals():  # an interrupted Popen would lose the program's process ID
-                process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, start_new_session=True)
-            return process.wait(UPLOAD_S_MAX)
-        except BaseException:  # a stop signal, too: the program would otherwise run on without its time limit
-            if process:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-                process.wait()
-            raise
+    deadline_s = time.monotonic() + UPLOAD_S_MAX
+    # No signal to foodctl's process group reaches the program's session. A handler must not raise an exception here:
+    # Popen could lose the program's process ID, or keep a lock that its next wait needs.
+    with (
+        defer_signals(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as stops,
+        subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, start_new_session=True) as process,
+    ):
+        while process.poll() is None:
+            if stops or time.monotonic() > deadline_s:
+                os.killpg(process.pid, signal.SIGKILL)
+                return None
+            time.sleep(POLL_S)
+        return process.returncode

@@ -215,21 +215,34 @@ def test_an_upload_does_not_outlive_a_backup_that_is_told_to_stop(tmp_path, name
     eventually("the upload's end", lambda: not is_uploading())
 
 
-def test_an_upload_is_killed_if_the_stop_signal_arrives_while_it_starts(tmp_path, monkeypatch):
+def test_a_stop_signal_kills_an_upload_after_any_step_of_its_start_or_of_the_wait(tmp_path, monkeypatch):
     program = tmp_path / "upload"
     program.write_text(f"#!/bin/sh\nexec sleep {HOUR_S}\n")
     program.chmod(0o755)
-    started = []
+    monkeypatch.setattr(upload, "POLL_S", 0)
+    started, calls = [], []
 
-    def start_and_get_signal(*args, start=subprocess.Popen, **options):
-        started.append(start(*args, **options))
-        signal.raise_signal(signal.SIGTERM)
-        return started[0]
+    def send_signal_when_due(frame, event, function):
+        if event == "c_return":  # Python runs signal handlers after each call of a C function
+            calls.append(function)
+            if len(calls) == len(started):
+                signal.raise_signal(signal.SIGTERM)
 
-    monkeypatch.setattr(subprocess, "Popen", start_and_get_signal)
-    with pytest.raises(KeyboardInterrupt):
-        upload.upload(program, tmp_path)
-    assert started[0].returncode == -signal.SIGKILL
+    class ObservedPopen(subprocess.Popen):
+        def __init__(self, *args, **options):
+            started.append(self)
+            calls.clear()
+            sys.setprofile(send_signal_when_due)
+            super().__init__(*args, **options)
+
+    monkeypatch.setattr(subprocess, "Popen", ObservedPopen)
+    while calls[: len(started)].count(time.sleep) < 2:
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                upload.upload(program, tmp_path)
+        finally:
+            sys.setprofile(None)
+        assert started[-1].returncode == -signal.SIGKILL
 
 
 def link_to(program, target):
