@@ -25,6 +25,8 @@ from support.waiting import eventually
 
 from food.gateway.proto.deadlines import DEADLINE_EXCEEDED
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE
+from food.gateway.serve import HEARTBEAT_INTERVAL_S
+from food.guardian.gateway_process import HEARTBEAT_TIMEOUT_S
 
 pytestmark = alone_if_long  # beside other stages, an iteration of 0.1 s of processor time can count as a stall
 
@@ -32,6 +34,8 @@ PORT = 23_798
 CONNECTIONS, DEADLINE_S = 32, 5
 NODE_MIB, STREAMS_NODE_MIB, LARGE_NODE_MIB = 512, 1024, 16_384
 STREAMS_PER_CONNECTION = 3_000  # a large node has the memory for all of them, but its gateway lacks the time
+MANY_CONNECTIONS, FEW_STREAMS = 19_000, 3
+IDLE_WATCH = Kind("Watch/Watch", lambda n: {"create_request": {"key": b"idle/%d" % n}})
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
 ITERATION_S_MAX = 1.0  # of processor time. The guardian kills the gateway after 2.5 to 3.5 s
@@ -99,7 +103,7 @@ def send_burst(gateway, kind):
 
 
 @contextlib.contextmanager
-def unharmed_processes(node, node_mib):
+def unharmed_processes(node, node_mib, iteration_s_max=ITERATION_S_MAX):
     """Assert that during the body no process ends, memory stays within its budget, and the gateway never stalls."""
     processes = node.gateway(), node.pid("daemon.lock")
     growth = Growth(node.gateway())
@@ -110,7 +114,7 @@ def unharmed_processes(node, node_mib):
     print(f"gateway +{gateway_mib:.0f} MiB, daemon {daemon_mib:.0f} MiB, iteration {iteration_s:.2f} s")
     assert gateway_mib < BUDGETS_MAX * node_mib // BUDGET_PART
     assert daemon_mib + gateway_mib < node_mib
-    assert iteration_s < ITERATION_S_MAX
+    assert iteration_s < iteration_s_max
 
 
 def test_every_method_has_a_request():
@@ -129,11 +133,7 @@ def test_a_burst_harms_no_process_and_no_other_client(real, name):
 
 
 @only_long
-@pytest.mark.parametrize(
-    "kind",
-    [KINDS["Health/Watch"], Kind("Watch/Watch", lambda n: {"create_request": {"key": b"idle/%d" % n}})],
-    ids=lambda kind: kind.method,
-)
+@pytest.mark.parametrize("kind", [KINDS["Health/Watch"], IDLE_WATCH], ids=lambda kind: kind.method)
 def test_streams_that_end_at_once_harm_no_process_and_no_other_client(real, kind):
     """All streams of a large node end if a proxy in front of it restarts."""
     gateway, statuses = start_gateway(real, LARGE_NODE_MIB), Counter()
@@ -151,6 +151,27 @@ def many_files():
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1], before[1]))
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
+
+
+@only_long
+def test_a_few_streams_on_each_of_many_connections_harm_no_process_and_no_other_client(real, many_files):
+    """Each connection gets a few streams even if others have filled the pool."""
+    gateway, stall_s_max = start_gateway(real, LARGE_NODE_MIB), HEARTBEAT_TIMEOUT_S - HEARTBEAT_INTERVAL_S
+    with unharmed_processes(real, LARGE_NODE_MIB, stall_s_max), bystanders(gateway), contextlib.ExitStack() as stack:
+
+        def open_streams(count, reads):
+            calls = stack.enter_context(contextlib.closing(Calls(gateway, reads=reads)))
+            calls.send(calls.encode((IDLE_WATCH, number) for number in range(count)))
+            return calls
+
+        for _ in range(CONNECTIONS):
+            open_streams(STREAMS_PER_CONNECTION, reads=True).wait()
+        statuses = []
+        for _ in range(MANY_CONNECTIONS // 100):
+            for _ in range(99):  # a thread for each would be too many
+                open_streams(FEW_STREAMS, reads=False)
+            statuses += open_streams(FEW_STREAMS, reads=True).wait()
+    assert set(statuses) == {OK}
 
 
 @only_long
