@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -48,6 +49,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--processor-time", type=int, metavar="SECONDS", help=text)
     text = "skip the tests that DIR lists as passed and the files that another process has taken; record the results"
     parser.addoption("--records", type=Path, metavar="DIR", help=text)
+    parser.addoption("--long-tests", action="store_true", help="also run the long tests, with the plain run's sizes")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -77,16 +79,21 @@ def pytest_collection() -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     kept, deselected = [], []
+    kept_cases = Counter[tuple[Path, str]]()
+    has_long_tests = LONG or config.getoption("--long-tests")
     for item in items:
         folder = "/".join(os.path.relpath(item.path.parent, ROOT / "tests").split("/")[:2])
         marks = {mark.name for mark in item.iter_markers()}
         if folder in QUICK_FOLDERS:
             item.add_marker("quick")
-        is_deselected = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
+        test, plain_cases = (item.path, item.name.partition("[")[0]), item.get_closest_marker("plain_cases")
+        is_long = "long" in marks or (plain_cases is not None and kept_cases[test] >= plain_cases.args[0])
+        is_deselected = (is_long and not has_long_tests) or ("release" in marks and not RELEASE)
         if folder == "machines":  # they need the whole machine, so they run only on request
             item.add_marker("machines")
             is_deselected |= config.getoption("markexpr") != "machines"
         (deselected if is_deselected else kept).append(item)
+        kept_cases[test] += not is_deselected
     items[:] = kept
     config.hook.pytest_deselected(items=deselected)
 

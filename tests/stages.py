@@ -84,7 +84,8 @@ LANES = {
     "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
-LAST_STAGES = {depth: [CLUSTER_ALONE, ALONE] for depth in ("plain", "long", "release")}  # once all lanes have finished
+# These run once all lanes have finished.
+LAST_STAGES = {"plain": [ALONE], "long": [CLUSTER_ALONE, ALONE], "release": [CLUSTER_ALONE, ALONE]}
 
 
 def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:

@@ -11,7 +11,7 @@ import time
 import pytest
 from cluster.operations import RESOURCE, Cluster, assert_clean
 from lab import baselines
-from support.marks import only_release
+from support.marks import only_long, only_release
 
 from food.foodctl.interface import UNAVAILABLE
 
@@ -22,6 +22,7 @@ POLICIES = "ignore", pytest.param("stop", marks=only_release), pytest.param("fre
 ACKS = 20
 
 
+@only_long
 @pytest.mark.parametrize("policy", POLICIES)
 def test_unfenced_old_primary_serves_neither_writes_nor_linearizable_reads(settled: Cluster, policy: str) -> None:
     old, rest = settled.primary(), settled.backups()

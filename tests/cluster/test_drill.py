@@ -73,6 +73,7 @@ def pass_drill(cluster, node):
     return code, fields
 
 
+@only_long
 def test_a_drill_passes_and_every_node_sees_its_result(settled_pair):
     cluster = settled_pair
     primary, node = cluster.primary(), cluster.backups()[0]

@@ -98,6 +98,7 @@ def move_with_promote_held(cluster):
         cluster.operator("cibadmin", "--delete", "--xml-text", '<primitive id="slow"/>')
 
 
+@only_long
 @pytest.mark.alone  # beside the other stages, a slow machine's scheduler misses the offer's deadline every time
 def test_writes_continue_while_another_resource_delays_the_promote(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:

@@ -16,6 +16,7 @@ COPY = "/run/copy.xml"
 ELSEWHERE = {"FOOD_ENDPOINTS": "/run/no-such.sock", "FOOD_KEY_FILE": "/run/no-such.key"}
 
 
+@only_long
 def test_commands_about_the_node_use_its_live_cluster_whatever_they_inherit(settled_pair: Cluster) -> None:
     lab, node = settled_pair.lab, settled_pair.primary()
     lab.run(node, ["sh", "-c", f"cibadmin --empty >{COPY}"])

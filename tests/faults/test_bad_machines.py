@@ -32,7 +32,7 @@ from faults.single_node import (
     refused,
 )
 from support.agent_node import parameters
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.paths import ROOT
 from support.real_node import ADDRESS, PORT, RealNode
 from support.tables import one_of_each_kind
@@ -148,6 +148,7 @@ PLACES = (
 )
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "place",
     one_of_each_kind(
@@ -182,6 +183,7 @@ TOOLS = {  # the fake tools' files, and what the log must name
 }
 
 
+@only_long
 @pytest.mark.parametrize("file", one_of_each_kind(TOOLS, str, "fail.crm_master"))
 def test_failing_pacemaker_cli_is_retried_while_food_keeps_working(node: RealNode, file: str) -> None:
     with replaced(node.cli.directory / file, containing("the tool's error")):
@@ -293,6 +295,7 @@ LACKINGS = (
 )
 
 
+@only_long
 @pytest.mark.parametrize("lacking", one_of_each_kind(LACKINGS, lambda lacking: lacking.fault, "pyzmq is missing"))
 def test_missing_dependency_is_named_with_its_package(node: RealNode, lacking: Lacking) -> None:
     command, tree = Path(node.environment["FOOD_COMMAND"]), node.directory / "tree"

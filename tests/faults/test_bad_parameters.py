@@ -20,6 +20,7 @@ from faults.single_node import (
     left_nothing,
     refused,
 )
+from support.marks import plain_cases
 from support.real_node import PORT, RealNode
 from support.tables import one_of_each_kind
 from support.waiting import eventually
@@ -91,6 +92,7 @@ PARAMETERS = (
 REPLACED = tuple(name for name in RELOADABLE if name != "key_file")
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "wrong",
     one_of_each_kind(
@@ -167,6 +169,7 @@ CALLS = (
 )
 
 
+@plain_cases(6)
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.fault)
 def test_invalid_call_gets_an_error_message(node: RealNode, call: Call) -> None:
     for name, value in call.environment.items():

@@ -15,6 +15,7 @@ import pytest
 from faults.decoders import DECODERS, Decoder, _disk, pack, parts
 from faults.fuzzing import INSERTS, Fuzzer, TooSlow, limited, mutated, outcome, within
 from support.long import LONG, SEED, size
+from support.marks import only_long
 
 from food.client.errors import error_from_reply
 from food.shared.wire import codec
@@ -73,6 +74,7 @@ ALLOWED = {
 }  # reserved by msgpack, but never written to
 
 
+@only_long
 @pytest.mark.parametrize(
     "decoder", [one for one in DECODERS.values() if one.name not in TEXTS], ids=lambda decoder: decoder.name
 )

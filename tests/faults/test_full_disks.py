@@ -84,6 +84,7 @@ def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) ->
         assert node("stop") == OK
 
 
+@only_long
 def test_disk_filled_by_others_stops_the_daemon_with_a_reason_and_loses_no_write(node: RealNode) -> None:
     with mounted(node.data_dir, "size=64m"):
         node.up()

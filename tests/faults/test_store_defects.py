@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from simulator.defects import replaced
+from support.marks import only_long
 from support.stores import (
     MEMBERS,
     ONE,
@@ -206,6 +207,7 @@ def passed() -> Iterator[set[Check]]:
     gc.collect()  # the stores that the defects left open: here, and not in the middle of another test
 
 
+@only_long
 @pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")  # Python 3.13, of a store that a defect opens
 @pytest.mark.parametrize(("defect", "target", "name", "check"), DEFECTS, ids=[row[0].__name__ for row in DEFECTS])
 def test_a_defect_of_the_store_is_noticed(

@@ -26,6 +26,7 @@ from support.load import (
     read_history,
     write_gap_ms,
 )
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.core.state.commands import LOG_VERSION
@@ -296,6 +297,7 @@ def wait_for_writes(path: Path, more: int) -> None:
     eventually(f"{number} writes", lambda: writes(path) > number)
 
 
+@only_long
 def test_a_correct_cluster_passes(tmp_path: Path) -> None:
     path, opened = tmp_path / "load", set[int]()
 
@@ -320,6 +322,7 @@ def test_a_correct_cluster_passes(tmp_path: Path) -> None:
     assert opened.isdisjoint(cluster.state.sessions), "all are closed"
 
 
+@only_long
 def test_unknown_writes_are_settled(tmp_path: Path) -> None:
     path = tmp_path / "load"
 

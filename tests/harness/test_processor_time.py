@@ -15,6 +15,7 @@ from support.waiting import eventually
 BUSY = r"in these \d+\.\d s the machine's \d+ processors were \d+% busy"
 
 
+@only_long
 def test_a_body_that_computes_for_too_long_is_stopped() -> None:
     with pytest.raises(OutOfProcessorTime), limited(1):
         while True:

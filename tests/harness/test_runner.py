@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 import random_runs
 import stages
+from support.marks import only_long
 from support.paths import ROOT
 from support.records import StageRecords
 
@@ -57,6 +58,7 @@ def test_stage_stops_at_first_failing_command_and_lane_continues(tmp_path, monke
     assert ended[0].log.read_text().count("The Zen of Python") == 1
 
 
+@only_long
 def test_rerun_skips_tests_that_passed(run, tmp_path):
     (tmp_path / "some/test_some.py").write_text(SOME_FAIL)
     assert run() == [1]
@@ -66,6 +68,7 @@ def test_rerun_skips_tests_that_passed(run, tmp_path):
     assert (tmp_path / "ran").read_text() == "good\n"
 
 
+@only_long
 def test_lanes_that_share_a_stage_run_each_test_once(run, tmp_path):
     for number in range(10):
         (tmp_path / f"some/test_{number}.py").write_text(
@@ -75,6 +78,7 @@ def test_lanes_that_share_a_stage_run_each_test_once(run, tmp_path):
     assert sorted((tmp_path / "ran").read_text().split()) == [*map(str, range(10))]
 
 
+@only_long
 def test_files_share_a_session_fixture_whose_teardown_can_fail_the_stage(run, tmp_path):
     (tmp_path / "some/conftest.py").write_text(SHARED_FIXTURE)
     for number in range(2):
@@ -94,6 +98,7 @@ def test_a_test_that_exits_with_status_0_fails_the_stage(run, tmp_path):
     assert "test_some.py" in (tmp_path / "stage.0.log").read_text()
 
 
+@only_long
 def test_a_thread_that_never_ends_fails_the_stage(run, tmp_path):
     lines = "import threading, support.records", "support.records.EXIT_TIMEOUT_S = 0.1"
     test = "def test(): threading.Thread(target=threading.Event().wait).start()"

@@ -65,6 +65,7 @@ def test_the_rules_hold_in_the_full_scope(scope):
     assert_holds(scope, is_large=True)
 
 
+@only_long
 @pytest.mark.parametrize("rule", ["T1", *(pytest.param(rule, marks=only_long) for rule in ("T2", "T3", "T6", "T7"))])
 def test_the_model_loses_a_write_without_the_rule(rule):
     counterexample_of(HARM._replace(without=rule))

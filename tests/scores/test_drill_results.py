@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 from lab import initial_files, layout
 from support.file_cluster import FileCluster
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from food.client.errors import Refused
 from food.client.status import Promotion
@@ -74,6 +74,7 @@ def settings(cluster):
     return fence_delays.priority_delay_s(cluster.cib), int(cluster.resource().parameters["failover_s"])
 
 
+@only_long
 def test_setup_raises_its_settings_for_a_slow_device_and_lowers_them_only_on_request(cluster):
     assumed = settings(cluster)
     drill(cluster, "n2", 20)
@@ -91,6 +92,7 @@ def test_setup_raises_its_settings_for_a_slow_device_and_lowers_them_only_on_req
     assert settings(cluster) <= assumed and not findings(cluster)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "answer, output, terminals, is_raised",
     [
@@ -204,6 +206,7 @@ def test_no_drill_is_recommended_or_run_for_a_device_that_never_cuts_the_power(c
         command._inspect(None, cluster.resource())
 
 
+@only_long
 def test_the_wait_for_a_quorum_devices_vote_is_not_the_fence_devices_time(cluster):
     facts = facts_of(cluster)
     facts = dataclasses.replace(facts, corosync={**facts.corosync, "quorum.device.model": "net"})

@@ -15,6 +15,7 @@ from random import Random
 import pytest
 from scores.scheduler import Scheduler
 from support.long import SEED, size
+from support.marks import only_long, plain_cases
 from support.misconfigurations import facts_of
 
 from food.foodctl.doctor.checks.run import run_checks
@@ -122,6 +123,7 @@ def findings(cluster):
 CASES = [(layout, victim, cause) for layout in LAYOUTS for victim in "abc" for cause in ("ban", "failure")]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("layout", "victim", "cause"), Random(SEED).sample(CASES, size(3, len(CASES), len(CASES))))
 def test_exactly_the_followers_that_stay_stopped_are_named(layout, victim, cause, tmp_path, monkeypatch):
     resources, constraints, followers = LAYOUTS[layout]
@@ -142,6 +144,7 @@ def test_exactly_the_followers_that_stay_stopped_are_named(layout, victim, cause
     assert by_guardian(cluster) == expected
 
 
+@only_long
 @pytest.mark.parametrize("setting", [("target-role", "Stopped"), ("is-managed", "false"), ("maintenance", "true")])
 def test_a_follower_that_is_disabled_or_unmanaged_is_not_named(setting, tmp_path):
     cluster = cluster_with(dummy("a"), colocation("a") + ban("a"), tmp_path)
@@ -150,6 +153,7 @@ def test_a_follower_that_is_disabled_or_unmanaged_is_not_named(setting, tmp_path
     assert by_guardian(cluster) == by_doctor(cluster) == []
 
 
+@only_long
 def test_the_warning_stays_when_the_follower_fails_on_the_primary_too(tmp_path):
     cluster = cluster_with(dummy("a"), colocation("a"), tmp_path)
     for node in ("n2", "n1"):
@@ -163,6 +167,7 @@ def test_the_warning_stays_when_the_follower_fails_on_the_primary_too(tmp_path):
     assert by_guardian(cluster) == by_doctor(cluster) == []
 
 
+@only_long
 @pytest.mark.parametrize(("banned", "prefix"), [("b", "ban"), ("a", "cli-ban")])
 def test_a_ban_has_one_finding_whose_command_lifts_it(banned, prefix, tmp_path):
     cluster = cluster_with(THREE, LAYOUTS["chain"][1] + ban(banned, prefix), tmp_path)
@@ -171,6 +176,7 @@ def test_a_ban_has_one_finding_whose_command_lifts_it(banned, prefix, tmp_path):
     assert by_guardian(cluster) == findings(cluster) == []
 
 
+@only_long
 def test_a_ban_for_lost_connectivity_points_to_the_attribute_and_not_to_the_rule(tmp_path):
     rule = """<rsc_location id="connected" rsc="a"><rule id="rule" score="-INFINITY">
     <expression id="test" attribute="pingd" operation="eq" value="0"/></rule></rsc_location>"""

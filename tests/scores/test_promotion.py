@@ -21,6 +21,7 @@ from scores.scheduler import InvalidTransition, Scheduler
 from simulator.scripted import bootstrapped
 from simulator.witness import witnessed_pair
 from support.long import SEED, size
+from support.marks import only_long, plain_cases
 
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY
@@ -172,6 +173,7 @@ def check_planned_change(cluster):
         assert not changed.allows("planned"), "a planned primary goes on, although no node is promoted"
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(6, 150, 400)))
 def test_food_and_the_scheduler_agree_on_a_generated_configuration(seed, tmp_path):
     cluster, description = generated(Random(seed), tmp_path)
@@ -181,6 +183,7 @@ def test_food_and_the_scheduler_agree_on_a_generated_configuration(seed, tmp_pat
             check(cluster)
 
 
+@only_long
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 150, 400)))
 def test_a_first_transition_that_promotes_gives_the_same_plan_as_a_full_simulation(seed, tmp_path, monkeypatch):
     cluster, description = generated(Random(seed), tmp_path)
@@ -218,6 +221,7 @@ def test_a_promote_that_an_ordering_loop_blocks_does_not_count(tmp_path):
     assert cluster.poll(questions(2)["backup"])["plan"]["promoted"] == []
 
 
+@only_long
 @pytest.mark.parametrize("stickiness", ["1000", "INFINITY"])
 def test_a_sticky_resource_follows_the_interim_primary_once_the_replaced_one_has_no_score(stickiness, tmp_path):
     cluster = healthy(2, tmp_path)
@@ -236,6 +240,7 @@ def test_a_sticky_resource_follows_the_interim_primary_once_the_replaced_one_has
     assert cluster.plan().promoted == ("n2",)
 
 
+@only_long
 def test_a_revoked_ticket_ends_a_takeover_but_a_ban_does_not_while_the_node_is_alone(tmp_path):
     cluster = healthy(2, tmp_path)
     cluster.prefer("n2", "-INFINITY")
@@ -244,6 +249,7 @@ def test_a_revoked_ticket_ends_a_takeover_but_a_ban_does_not_while_the_node_is_a
     assert not cluster.allows("interim")
 
 
+@only_long
 @pytest.mark.parametrize("has_ticket", [True, False])
 def test_an_ordering_loop_among_other_resources_does_not_hide_the_answer(has_ticket, tmp_path):
     cluster = healthy(2, tmp_path)
@@ -263,6 +269,7 @@ def test_a_node_that_has_only_joined_corosync_does_not_hide_the_answer(tmp_path)
     assert cluster.allows("backup")
 
 
+@only_long
 def test_only_a_date_rule_makes_the_plan_of_a_healthy_cluster_depend_on_the_time(tmp_path):
     cluster = healthy(2, tmp_path)
     assert not cluster.poll(questions(2)["backup"])["plan"]["depends_on_time"]

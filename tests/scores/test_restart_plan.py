@@ -150,6 +150,7 @@ def test_a_refusal_names_its_cause_and_no_harmless_constraint(tmp_path, obstacle
     assert "harmless" not in str(refusal.value)
 
 
+@only_long
 @pytest.mark.parametrize("is_harmful", [True, pytest.param(False, marks=only_long)])
 def test_reinit_refuses_a_ban_that_would_stop_the_primary(tmp_path, is_harmful):
     rather_on_n2 = ON_N2.replace("INFINITY", "100")
@@ -197,6 +198,7 @@ def test_a_node_returns_without_a_score_and_so_displaces_no_instance(tmp_path, n
     assert make_plan(view, view.nodes).nodes[-1] == "n1"
 
 
+@only_long
 def test_parameters_that_changed_since_a_demote_cause_no_further_restart(tmp_path):
     scheduler = cluster(tmp_path, 2)
     (entry,) = scheduler.root.iterfind(".//node_state[@uname='n2']//lrm_rsc_op[@id='food_last_0']")

@@ -214,6 +214,7 @@ def test_the_first_start_needs_quorum_and_every_node(cluster):
     cluster.setup("--yes", code=UNAVAILABLE)
 
 
+@only_long
 def test_a_restart_needs_its_own_permission(cluster):
     cluster.load(recorded("the recipe for three nodes"))
     cluster.setup("--yes", "etcd_port=2379", code=REFUSED)

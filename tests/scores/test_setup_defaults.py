@@ -82,6 +82,7 @@ def test_a_new_pair_gets_the_witness_the_takeover_and_the_gate(cluster):
     assert cluster.resource(GATE) and "Other resources may wait" in text and "ordered before its promote" in text
 
 
+@only_long
 def test_the_plan_shows_steps_and_notes_and_only_a_dry_run_shows_the_commands(cluster):
     dry_run = Foodctl()("setup", "--dry-run").out
     result = cluster.setup("--yes")
@@ -114,6 +115,7 @@ def test_a_default_yields_to_the_operators_choice(cluster, nodes, words, expecte
     assert not cluster.setup("--yes").json()["changed"], "an existing clone has got a default"
 
 
+@only_long
 def test_a_pair_without_a_working_witness_is_created_only_on_request(cluster):
     cluster.reply = WitnessReply(0, error=UNREACHABLE)
     assert UNREACHABLE in refusal(cluster)

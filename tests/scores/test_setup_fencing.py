@@ -124,6 +124,7 @@ def test_the_settings_decide_every_race_in_time_and_the_doctor_accepts_them(clus
     assert cluster.setup("--yes", *["--shorten-delay"] * shorten).json()["changes"] == []
 
 
+@only_long
 def test_fence_s_is_remembered_until_it_is_changed_or_forgotten(cluster):
     def shortened(*words):
         failover_s = cluster.setup("--yes", "--shorten-delay", *words).json()["failover_s"]
@@ -144,6 +145,7 @@ SET_DEVICE = f"crm_resource --resource {DEVICE} --set-parameter"
 SET_DELAY = f"crm_attribute --name {fence_delays.PRIORITY_DELAY} --update"
 
 
+@only_long
 @pytest.mark.parametrize(
     "finding, change",
     [

@@ -106,6 +106,7 @@ def assert_no_race_turns_both_off(cluster, fence_s, takeover_ms):
     assert all(seconds(gate[f"pcmk_{action}_timeout"]) > priority_s + longest_s for action in ("off", "reboot"))
 
 
+@only_long
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 25, 25)))
 def test_the_gate_precedes_all_devices_outlasts_every_delay_and_leaves_no_trace(cluster, seed):
     rng = random.Random(seed)
@@ -158,6 +159,7 @@ def gated(cluster):
     return cluster
 
 
+@only_long
 def test_the_doctor_offers_the_gate_which_changes_neither_failover_s_nor_what_a_drill_has_shown(cluster):
     def times():
         facts = facts_of(cluster)
@@ -194,6 +196,7 @@ PING = """cibadmin --create --scope resources --xml-text '<clone id="pings">
     <nvpair id="ping-name" name="name" value="flag"/></instance_attributes></primitive></clone>'"""
 
 
+@only_long
 def test_failover_s_includes_the_gates_wait_if_the_promote_depends_on_an_attribute_that_moves(simulated):
     simulated.load(new_cib())
     before = simulated.setup("--yes", WITNESS, TAKEOVER).json()["failover_s"]
@@ -206,6 +209,7 @@ def test_failover_s_includes_the_gates_wait_if_the_promote_depends_on_an_attribu
     assert [one.name for one in doctor(simulated)] == ["ban"]
 
 
+@only_long
 def test_the_estimate_includes_the_gates_wait_while_no_backup_node_would_take_over(gated):
     facts = facts_of(gated)
     food = facts.foods[0]._replace(takeover_ms=1_000, takeover_blocker=Code.TAKEOVER_NO_CANDIDATE())
@@ -301,6 +305,7 @@ def test_the_levels_of_the_gate_include_an_unfencing_device(cluster, device, is_
     assert not nodes_whose_unfencing_can_hang(cluster)
 
 
+@only_long
 def test_an_unfencing_device_needs_a_level_of_each_node(gated):
     add_unfencing_device(gated)
     assert nodes_whose_unfencing_can_hang(gated) == ["n1", "n2"]
@@ -340,6 +345,7 @@ def test_a_gate_without_a_long_wait_is_only_a_note_and_setup_completes_it(gated)
     assert gated.resource(GATE).parameters == complete
 
 
+@only_long
 def test_the_gate_of_0_9_0_is_only_a_note_and_setup_completes_it(gated):
     complete = gated.resource(GATE).parameters
     for name, value in {"max_wait_s": "", "pcmk_off_timeout": "316s", "pcmk_reboot_timeout": "316s"}.items():
@@ -351,6 +357,7 @@ def test_the_gate_of_0_9_0_is_only_a_note_and_setup_completes_it(gated):
     assert gated.resource(GATE).parameters == complete
 
 
+@only_long
 def test_the_removal_of_a_started_gate_needs_no_consent_to_a_restart(simulated):
     simulated.skip_simulations(of_plans=False)
     simulated.load(new_cib())
@@ -464,6 +471,7 @@ def load_watchdog_pair(cluster):
     cluster.quorum = {"device.model": "net"} | {f"device.heuristics.{key}": value for key, value in heuristics.items()}
 
 
+@only_long
 def test_a_pair_with_only_watchdogs_is_led_to_a_quorum_device(cluster):
     load_watchdog_pair(cluster)
     with_device, cluster.quorum = cluster.quorum, {"two_node": "1"}

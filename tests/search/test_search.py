@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 from simulator.limping import Limp
 from support.long import SEED, size
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.paths import ROOT
 
 from food.core.failover.turn import Turn
@@ -66,6 +66,7 @@ def test_the_search_finds_no_harm(name):
         pytest.fail("\n".join([*describe(configuration, actions), str(actions)]))
 
 
+@only_long
 def test_the_command_prints_the_same_shrunk_trace_for_any_hash_seed_and_only_the_defect_makes_it_fail():
     arguments = "--defect", "alone_without_proof", "--configuration", "pair", "--steps", "5000", "--seed", "6"
     one, other = (explore(*arguments, hash_seed=hash_seed) for hash_seed in ("1", "2"))
@@ -157,6 +158,7 @@ def test_exactly_the_nodes_that_pacemaker_would_promote_are_expected_to_serve(de
         assert isinstance(replay(new_world(ALL_CONFIGURATIONS["takeover-two"]), actions), harm)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("name", ["takeover-two", "witness", "pair"])
 def test_a_node_that_returns_is_expected_to_serve_even_if_the_sole_member_is_not_promoted(name):
     actions = [

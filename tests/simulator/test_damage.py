@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 from support.long import SEED, size
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from simulator import invariants, rules
 from simulator.defects import DEFECTS
@@ -23,6 +23,7 @@ KINDS = {
 NAMES = [profile.name for profile in KINDS]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("profile", KINDS, ids=NAMES)
 def test_damage_violates_no_rule(profile):
     for seed in range(SEED + 49, SEED + 49 + size(2, 100, 200)):  # applications run from seed 50 on

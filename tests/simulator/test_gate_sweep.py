@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from support.long import LONG, SEED, size
+from support.marks import only_long, plain_cases
 from support.paths import ROOT
 
 from simulator import fence_race
@@ -267,6 +268,7 @@ class Run:
         return NO_WITNESS if race.sim.cut_from_witness.issuperset(working) else ""
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("fault, busy_dc", FAULTS_AND_DCS)
 def test_a_dead_node_is_fenced_a_serving_one_is_spared_and_never_both_go_off(fault, busy_dc):
     rng = random.Random(f"{SEED} {fault} {busy_dc}")
@@ -275,6 +277,7 @@ def test_a_dead_node_is_fenced_a_serving_one_is_spared_and_never_both_go_off(fau
         check(case)
 
 
+@only_long
 @pytest.mark.parametrize("return_ms", size([84_000], range(76_000, 92_000, 1_000), range(70_000, 105_000, STEP_MS)))
 def test_the_claim_of_a_busy_dc_does_not_end_its_wait_as_the_peer_reaches_its_limit(return_ms):
     check(Case(dict.fromkeys(PEER, "running"), BOTH, False, "cut link", "n1", ("witness",), return_ms))
@@ -295,11 +298,13 @@ def long_switch_outages():
     return [outage._replace(return_ms=ms, returns_first=name) for ms in returns_ms for name in size(["n2"], PEER, PEER)]
 
 
+@only_long
 def test_the_node_that_claims_after_a_long_outage_of_the_switch_is_spared():
     for case in long_switch_outages():
         check(case)
 
 
+@only_long
 def test_the_sweep_finds_the_outage_if_evidence_does_not_extend_the_limit(monkeypatch):
     monkeypatch.setattr(fence_race, "needed_max_wait_s", lambda bound_s, long_wait_s: long_wait_s)
     with pytest.raises(AssertionError, match="no node serves"):

@@ -2,7 +2,7 @@
 
 import pytest
 from support.long import SEED, size
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from food.core.failover.commit_stall import CommitStall
 from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
@@ -15,6 +15,7 @@ from simulator.shell.simulation import ShellSimulation, play
 RUNS_MAX = 200  # runs to try until a defect is detected
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 80, 80)))
 def test_random_runs_violate_no_rule(seed):
     play(seed)
@@ -32,6 +33,7 @@ def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
     assert any(failure.startswith("monitor") for failure in sim.pacemaker.failures)
 
 
+@only_long
 def test_a_primary_whose_large_packets_are_lost_is_not_promoted_again():
     sim = next(sim for sim in map(ShellSimulation, range(RUNS_MAX)) if len(sim.names) == 3)
     sim.run_script(sim.wrong_mtu())

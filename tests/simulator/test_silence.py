@@ -4,7 +4,7 @@ The daemons and the guardians are the real ones, in virtual time (shell/simulati
 """
 
 import pytest
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.setups import TAKEOVER_MS
 
 from food.conditions.catalog import Code
@@ -74,6 +74,7 @@ class TakeoverSimulation(ShellSimulation):
             yield from self._until("the restart", self._is_healthy)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("work", ["move", "standby_of_the_primary", pytest.param("rolling_restart", marks=only_long)])
 def test_planned_work_raises_no_warning_of_silence(size, work):

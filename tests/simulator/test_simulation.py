@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import pytest
 from support.long import SEED, size
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from simulator import invariants
 from simulator.counting import Counting
@@ -99,6 +99,7 @@ def test_every_kind_of_fault_occurs() -> None:
     assert not missing_faults(KINDS - {"rejoin reverted", "removed while away"}, KINDS_SEEDS)
 
 
+@only_long
 def test_trace_explains_a_violation() -> None:
     """The trace is reduced to the lines that concern the broken rule."""
     with DEFECTS["matched_not_reset"]():
@@ -116,6 +117,7 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
     assert len(cited) >= 25 and [number for number in sorted(cited) if f"\n**{number}.** " not in protocol] == []
 
 
+@only_long
 @pytest.mark.parametrize(
     "arguments", [("--seeds", "1", "--from", "100"), pytest.param(("--minutes", "0.01"), marks=only_long)]
 )
@@ -128,6 +130,7 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     assert int(found[1]) == 1 or arguments[0] == "--minutes"
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("name", list(DEFECT_SEEDS)[:: size(8, 1, 1)])
 def test_recorded_seed_exposes_its_defect(name: str) -> None:
     """If a change has altered the runs, `simulate --defects` finds new seeds."""
@@ -143,6 +146,7 @@ def test_recorded_seeds_pass_without_their_defects() -> None:
         run_checked(seed, BY_NAME[profile] if profile else None)
 
 
+@only_long
 @pytest.mark.parametrize(
     "name",
     [

@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from food.core.raft import replica_state
 from food.core.raft.messages import Append, Chunk, FetchReply, Heartbeat
@@ -56,6 +56,7 @@ class Link:
         return self._travelling.append((self._free_ms[inward] + self.delay_ms, sent))
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("by", ["chunk", "log"])
 @pytest.mark.parametrize(
     ("kbit_per_s", "delay_ms", "values", "value_bytes", "lost"),

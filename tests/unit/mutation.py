@@ -49,8 +49,9 @@ def run_mutants(chosen: Sequence[Mutant], harmless: Collection[str], tests: Sequ
 
     # Without its terminal plugin, pytest reports nothing of the intended failures. It then rejects the usual `-ra`.
     options = ["-p", "no:terminal", "-o", "addopts=--import-mode=importlib --disable-plugin-autoload -p timeout"]
+    options += ["-p", "no:cacheprovider", "--long-tests"]
     paths = [str(ROOT / path) for path in tests]
-    pytest.main([*options, "-p", "no:cacheprovider", *paths], plugins=[MutantRunner(chosen, harmless, on_result)])
+    pytest.main([*options, *paths], plugins=[MutantRunner(chosen, harmless, on_result)])
     if len(results) != len(chosen):
         sys.exit(f"only {len(results)} of {len(chosen)} mutants ran. Check that this passes: pytest {' '.join(tests)}")
     return results

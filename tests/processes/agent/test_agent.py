@@ -25,7 +25,7 @@ from xml.etree import ElementTree
 import msgpack
 import pytest
 from support.agent_node import HOUR, PROMOTED_MONITOR, PYTHON, RECURRING, AgentNode
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.paths import AGENT, ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
@@ -114,6 +114,7 @@ def test_monitor_returns_the_daemons_status(running: AgentNode) -> None:
         assert (running.reason != "") == (answer not in (0, 8)), answer
 
 
+@only_long
 def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: AgentNode) -> None:
     """After a failed monitor, Pacemaker would restart it first and promote another node only then."""
     node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
@@ -190,6 +191,7 @@ def test_start_of_a_daemon_that_dies_gives_its_reason_and_the_next_start_works(n
     assert node("start") == 0, node.errors
 
 
+@only_long
 def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     """After a start that failed, Pacemaker would start no food on this node until an operator's cleanup."""
     node.run_dir.mkdir(parents=True)
@@ -209,6 +211,7 @@ def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     assert len(node.heard("hello")) == 2, "two daemons were started"
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("with_crash_reporter", [False, True])
 def test_start_replaces_a_killed_guardian(node: AgentNode, with_crash_reporter: bool) -> None:
     node.run_dir.mkdir(parents=True)
@@ -236,6 +239,7 @@ def test_start_fails_if_its_second_guardian_is_killed_too(node: AgentNode) -> No
     assert launches.read_text().count("\n") == 2
 
 
+@only_long
 def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=role(1, "still reading"))
@@ -255,6 +259,7 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     assert node("start") == 0
 
 
+@only_long
 def test_start_terminates_a_guardian_whose_daemon_died_earlier(node: AgentNode) -> None:
     assert node("start") == 0
     node.take_role("primary")
@@ -281,6 +286,7 @@ def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
     assert node("monitor") == 7
 
 
+@only_long
 @pytest.mark.parametrize("healed", [True, pytest.param(False, marks=only_long)])
 def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentNode, healed: bool) -> None:
     assert node("start") == 0
@@ -356,6 +362,7 @@ def test_promote_of_a_dead_daemon_fails_at_once(node: AgentNode) -> None:
     assert node.waited_s < 1
 
 
+@only_long
 def test_promote_notices_a_death_before_its_budget_ends(node: AgentNode) -> None:
     assert node("start") == 0
     node.replies(promote=None)
@@ -469,6 +476,7 @@ def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> No
     assert "ZMQError" in node.reason
 
 
+@only_long
 def test_only_check_level_0_skips_the_checks_of_the_host(node: AgentNode) -> None:
     absent = {"OCF_RESKEY_user": "no-such-user", "OCF_RESKEY_witness": "/absent"}
     assert node("validate-all", OCF_CHECK_LEVEL="0", **absent) == 0

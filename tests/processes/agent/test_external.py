@@ -53,6 +53,7 @@ def test_start_waits_for_a_unit_that_is_being_started(node: ExternalNode) -> Non
     assert node("monitor") == 0
 
 
+@only_long
 def test_unadopted_daemon_reports_nothing_to_pacemaker(unit: ExternalNode) -> None:
     assert unit("monitor") == 7
     assert unit("monitor", **RECURRING) == 7 and "not adopted" in unit.reason
@@ -115,6 +116,7 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
 # --- Deaths ---
 
 
+@only_long
 def test_dead_primarys_role_moves_and_the_next_start_adopts_the_new_daemon(node: ExternalNode) -> None:
     node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.EXIT_DELAY_S": HOUR_S})
     node.enable()

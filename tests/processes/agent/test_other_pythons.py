@@ -90,6 +90,7 @@ def test_the_daemon_drops_everything_but_monitor_requests_on_that_socket(real):
     assert real("monitor", **RECURRING) == 8
 
 
+@only_long
 def test_a_monitor_that_cannot_establish_the_role_fails(real):
     real.up()
     switch_python(real)
@@ -102,6 +103,7 @@ def test_a_monitor_that_cannot_establish_the_role_fails(real):
     assert real("monitor") == 7
 
 
+@only_long
 def test_the_agent_works_on_a_python_whose_posix_spawn_lacks_setsid(node):
     node.program = [sys.executable, "-Es", "-c", WITHOUT_SETSID]
     assert node("validate-all", OCF_RESKEY_port="x") == 2 and "port" in node.reason

@@ -24,6 +24,7 @@ def test_manual_start_leaves_a_primary_alone_and_the_log_names_each_requester(re
     assert "promote requested by Pacemaker" in real.log and "demote requested manually" in real.log
 
 
+@only_long
 def test_manual_start_does_not_restart_a_slow_daemon(node):
     assert node("start") == 0
     pid = node.pid(locks.DAEMON_LOCK)
@@ -50,6 +51,7 @@ def test_a_lock_file_that_was_removed_is_named(node, lock):
     assert node("monitor", **RECURRING) == 7 and node.reason.endswith(str(node.run_dir / lock))
 
 
+@only_long
 def test_after_the_restart_an_attribute_says_when_and_why_food_failed(real):
     state, failure = (real.cli.directory / f"attribute.food-{name}" for name in ("state", "last-failure"))
     assert real("start") == 0

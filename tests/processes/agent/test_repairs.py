@@ -83,6 +83,7 @@ def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: Agent
     assert len(node.cli.calls(tool, query)) == 2
 
 
+@only_long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
 def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mounted(node: AgentNode, tmp_path) -> None:
     disk, note = tmp_path / "late disk, which is not mounted", tmp_path / "food.place"

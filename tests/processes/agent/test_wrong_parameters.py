@@ -43,6 +43,7 @@ def lose_power(node: RealNode) -> None:
     (node.cli.directory / "attribute.food-state").unlink()
 
 
+@only_long
 def test_food_state_after_an_update_matches_the_state_after_the_next_start(node: RealNode) -> None:
     secret = write_secret(node.directory / "second", bytes(range(100, 164)))
     good = parameters(
@@ -149,6 +150,7 @@ def test_food_warns_at_once_if_it_could_not_restart(node: RealNode) -> None:
     assert f"start failed: {node.reason}" in node.log
 
 
+@only_long
 def test_unpromotable_clone_is_reported_with_the_command_that_fixes_it(node: RealNode) -> None:
     """Pacemaker runs no monitor for it, so the start must tell the daemon."""
     del node.environment["OCF_RESKEY_CRM_meta_promoted_max"]

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import zmq
 from support.daemons import Cluster, client, promote_best, report, serving
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
@@ -118,6 +119,7 @@ class Program:
             pass
 
 
+@only_long
 def test_cron_example_runs_on_one_machine(alone: Cluster) -> None:
     cron = example("Run a daily job on one machine")
     with Program(alone, cron, "echo", "done") as one, Program(alone, cron, "echo", "done") as other:
@@ -128,6 +130,7 @@ def test_cron_example_runs_on_one_machine(alone: Cluster) -> None:
         assert sorted([one.rest(), other.rest()]) == ["", "done\n"]
 
 
+@only_long
 def test_settings_example_stays_up_to_date_through_a_restart(alone: Cluster) -> None:
     with client(alone) as food:
         food.put("settings/db/host", "a")
@@ -142,6 +145,7 @@ def test_settings_example_stays_up_to_date_through_a_restart(alone: Cluster) -> 
             assert program.line() == "{'cache/host': 'b'}"
 
 
+@only_long
 def test_work_example_does_each_job_once(alone: Cluster) -> None:
     mail = example("Run a work queue")
     jobs = [f"letter {number}" for number in range(10)]

@@ -110,6 +110,7 @@ def test_asyncio_coordination_survives_a_failover(cluster: Cluster) -> None:
     asyncio.run(main())
 
 
+@only_long
 def test_a_dead_leader_is_followed_by_another_and_its_writes_are_refused(node: Node) -> None:
     with client(node.cluster) as one, client(node.cluster) as other, other.lease(ttl_s=600) as lease:
         theirs, started = one.lease(ttl_s=2), time.monotonic()
@@ -227,6 +228,7 @@ def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(food: Client, mon
         assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
 
 
+@only_long
 @pytest.mark.parametrize("count", [30, pytest.param(200, marks=only_long)])
 def test_log_entries_of_a_handover_or_a_job_do_not_grow_with_the_waiters(node: Node, food: Client, count: int) -> None:
     holders = []

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
@@ -52,6 +53,7 @@ def test_blocking_examples_run() -> None:
             exec(example, {"food": food})
 
 
+@only_long
 def test_asyncio_examples_run() -> None:
     async def run_all() -> None:
         async with aio.Client(timeout_s=HANG_TIMEOUT_S) as food:

@@ -45,6 +45,7 @@ def wait_for_error(cluster: Cluster, words: str, *nodes: str, timeout_s: float =
     return eventually(f"an error with {words!r}", matching_error)
 
 
+@only_long
 def test_timeout_names_the_failover_after_loss_of_the_primary(pair: Cluster) -> None:
     words = f"{FAILOVER}: n2 "
     pair["n1"].kill(signal.SIGSTOP)

@@ -277,6 +277,7 @@ def remembers(store: str, starts: int, found: Recovered) -> bool:
     return store in found.metadata_rows and found.metadata_rows[store][0] == starts
 
 
+@only_long
 def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
     n3 = cluster["n3"]
     n3.kill()
@@ -379,6 +380,7 @@ def test_daemon_shuts_down_cleanly_on_sigterm_and_fails_without_its_guardian(clu
         assert node.process.returncode == 0 and not (node.data_dir / "food.db-wal").exists()
 
 
+@only_long
 def test_python_without_assertions_is_refused() -> None:
     argv = [sys.executable, "-O", "-m", "food.daemon", "--guardian-fd", "3", "--lock-fd", "4"]
     run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=HANG_TIMEOUT_S)
@@ -399,6 +401,7 @@ def test_a_node_that_corosync_no_longer_names_still_votes(cluster: Cluster) -> N
         assert writer.get(b"with")
 
 
+@only_long
 def test_daemon_can_be_run_from_a_file_path() -> None:
     """The parameter `daemon` may name a path."""
     argv = [sys.executable, ROOT / "food/daemon/__main__.py", "--help"]

@@ -101,6 +101,7 @@ def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp
         assert food.delete_all("") == 2 and food.put("c", value)
 
 
+@only_long
 @pytest.mark.parametrize("is_installed", [True, pytest.param(False, marks=only_long)])
 def test_the_suggested_command_works_in_any_shell(tmp_path: Path, is_installed: bool) -> None:
     command = [sys.executable, "-m", "food"]
@@ -144,6 +145,7 @@ def test_the_default_directory_honors_xdg_data_home_and_an_older_store(
     assert _default_directory().expanduser() == tmp_path / chosen / "food-dev"
 
 
+@only_long
 def test_a_newcomers_slips_beside_the_dev_server_are_explained(tmp_path, monkeypatch) -> None:
     (tmp_path / "cibadmin").write_text("#!/bin/sh\nexit 102\n")  # as while Pacemaker does not run
     (tmp_path / "cibadmin").chmod(0o755)
@@ -186,6 +188,7 @@ def test_dev_server_refuses_other_users(tmp_path) -> None:
         assert "user nobody" in logged and "--etcd-local open" in logged
 
 
+@only_long
 def test_dev_server_serves_the_etcd_port_and_fails_if_it_cannot(tmp_path, monkeypatch, capsys) -> None:
     with dev(tmp_path, "--etcd-port", "23793") as process:
         eventually("the gateway serves", Endpoint("127.0.0.1:23793").ready)

@@ -72,6 +72,7 @@ CASES = [(1, 150, 2_000), *((3, memory, value) for memory in (150, 400, 1024) fo
 DEPTHS = {(1, 150, 2_000): (), (3, 150, 100): only_long, (3, 150, MIB): only_long}
 
 
+@only_long
 @pytest.mark.processor_time(900)
 @pytest.mark.parametrize(
     ("nodes", "memory_mib", "value_bytes"), [pytest.param(*c, marks=DEPTHS.get(c, only_release)) for c in CASES]

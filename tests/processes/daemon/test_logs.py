@@ -69,6 +69,7 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
         assert_logged_in_order(n1_log, "debug: catch-up: sending a snapshot.*n3")
 
 
+@only_long
 def test_history_that_does_not_fit_is_reported_once_per_reload(tmp_path):
     log = tmp_path / "food.log"
     with Cluster(1, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}, log_level="warning") as cluster:

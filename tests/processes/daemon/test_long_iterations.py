@@ -13,6 +13,7 @@ PORT, WITNESS_PORT = 19_640, 19_648
 PROMOTABLE = {"clone": "food-clone", "managed": True, "busy": False, "quorum": True, "promoted": True, "ban": ""}
 
 
+@only_long
 @pytest.mark.parametrize(
     ("size", "crawler"), [(3, "n1"), pytest.param(2, "n1", marks=only_long), pytest.param(2, "n2", marks=only_long)]
 )

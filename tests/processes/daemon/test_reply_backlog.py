@@ -85,6 +85,7 @@ def served_after(node: Node, askers: int) -> None:
         assert found and found.value == VALUE
 
 
+@only_long
 @pytest.mark.parametrize(
     ("kind", "way"),
     [
@@ -231,6 +232,7 @@ ONE, MANY = {"key": b"large"}, {"key": b"many/", "range_end": b"many0"}
 WIDE = 2**31 - 1  # nginx's window
 
 
+@only_long
 @pytest.mark.parametrize(
     ("way", "keys", "window"),
     [

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.daemons import Cluster, report, serving
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
@@ -81,6 +81,7 @@ def pair() -> Iterator[Cluster]:
         yield started
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("which", "words"),
     [
@@ -131,6 +132,7 @@ def test_a_local_client_needs_no_file_to_reach_the_primary_elsewhere(
         assert client.get(KEY) == Row(VALUE, revision)
 
 
+@only_long
 def test_foodctl_without_a_key_says_what_it_lacks(
     pair: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -170,6 +172,7 @@ def writing(client: Client) -> tuple[Callable[[], int], Callable[[], None]]:
     return lambda: done[0], end
 
 
+@only_long
 def test_keys_rotate_under_write_load_without_a_role_change(cluster: Cluster) -> None:
     """The test acts as the guardians. A remote client's key file is replaced while that client writes."""
     fresh = derive(bytes(range(64)), "food", "the other file")

@@ -73,6 +73,7 @@ def set_parameters(configured: Path, **values: object) -> None:
     cib.write_text(re.sub(r"(<nvpair[^>]*/>\s*)+", pairs, cib.read_text()))
 
 
+@only_long
 @pytest.mark.parametrize("in_file", [pytest.param(False, marks=only_long), True])
 def test_other_nodes_are_queried_if_the_local_daemon_is_down(
     configured: Path, monkeypatch: pytest.MonkeyPatch, in_file: bool
@@ -157,6 +158,7 @@ ASKED = {
 REFUSED = "member survive"  # because others run; a refusal is JSON, too
 
 
+@only_long
 def test_every_command_prints_json(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -180,6 +182,7 @@ def test_every_command_prints_json(
                 food.change_users("add_key", "app", b"\7" * 32)
 
 
+@only_long
 def test_txn_lease_and_watch_print_their_results() -> None:
     def said(*words: object, code: int = 0) -> Any:
         return cluster.foodctl("--output", "json", *words, code=code).json()
@@ -311,6 +314,7 @@ def test_status_and_check_report_health_as_the_nodes_fail(cluster: Cluster) -> N
     Foodctl("nonsense")("check", code=3)
 
 
+@only_long
 @pytest.mark.parametrize("terminal", [True, pytest.param(False, marks=only_long)])
 def test_status_is_watched_until_ctrl_c(terminal: bool) -> None:
     ours, theirs = pty.openpty() if terminal else os.pipe()

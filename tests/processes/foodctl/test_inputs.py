@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.paths import ROOT
 
 MEMORY_BYTES = 256 * 1024 * 1024
@@ -31,6 +31,7 @@ def capped(command):
     return subprocess.run(command, shell=True, cwd=ROOT, preexec_fn=cap, capture_output=True, text=True, check=False)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("command", ENDLESS, ids=["put", "restore", "config"])
 def test_an_endless_input_is_refused_with_its_limit(command):
     done, (code, words) = capped(command), ENDLESS[command]
@@ -68,6 +69,7 @@ with cluster:
 """
 
 
+@only_long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for an /etc/hosts of its own")
 def test_a_name_with_only_an_ipv6_address_is_reached_and_one_with_both_still_by_ipv4(tmp_path: Path):
     (tmp_path / "hosts").write_text("fd00::1 six other-six both\n127.0.0.1 both\n")

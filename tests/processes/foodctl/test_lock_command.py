@@ -425,6 +425,7 @@ def start(*words: object) -> subprocess.Popen[str]:
     return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
+@only_long
 def test_each_holder_has_its_own_token_and_leaves_nothing(food: Client) -> None:
     before = {*food.leases()}
     holders = [
@@ -455,6 +456,7 @@ def test_ctrl_c_is_a_normal_exit_without_a_command(food: Client) -> None:
     assert food.get("backup") is None
 
 
+@only_long
 def test_elect_runs_the_command_again_after_a_lost_term(food: Client) -> None:
     process = start("elect", "--ttl", "1", "--name", "host1", "mailer", "sh", "-c", "echo up; exec sleep 600")
     assert process.stdout.readline() == "up\n"

@@ -187,6 +187,7 @@ def sweep(food: Client, directory: Path, cases: list[Case]) -> None:
     assert not failures, "\n".join(failures)
 
 
+@only_long
 def test_command_gets_a_signal_once_and_finishes_its_cleanup(food: Client, tmp_path: Path) -> None:
     cases = [
         Case(SIGINT, "terminal", "wrapped", False),

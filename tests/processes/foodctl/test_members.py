@@ -151,6 +151,7 @@ def test_two_of_three_bootstrap_and_the_third_is_added() -> None:
         assert query_node(n2, [3, "m", ["remove", 2, "n3", "s", False]])[1] == "not_primary"
 
 
+@only_long
 def test_survivor_of_two_continues_alone() -> None:
     """The survivor continues once its peer is known to have terminated.
 

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.daemons import report, serving, wait_for_same_state
 from support.foodctl import Foodctl
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -61,6 +62,7 @@ def test_the_handbooks_steps_work_as_printed(monkeypatch, tmp_path):
         root("--key-file billing.key get billing/a", 6)
 
 
+@only_long
 def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
     key, backup, other_key = tmp_path / "key", tmp_path / "backup", tmp_path / "other"
     with serving(3, PORT, ("-c", FORGETFUL)) as cluster:

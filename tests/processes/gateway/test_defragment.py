@@ -45,6 +45,7 @@ def test_the_file_shrinks_and_keeps_all_that_is_left(older):
         assert {item.key: item.value for item in food.items()} == kept | {b"later": b"1"}
 
 
+@only_long
 def test_defragment_and_hash_wait_for_a_busy_daemon():
     with serving(1, PORT) as cluster, gateway_of(node := cluster["n1"]) as door, ThreadPoolExecutor() as threads:
         eventually("the gateway is healthy", door.ready)

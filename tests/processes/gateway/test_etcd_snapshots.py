@@ -96,6 +96,7 @@ def unread_snapshot(gateway):
             yield response
 
 
+@only_long
 def test_etcd_restores_and_runs_on_a_snapshot_from_a_backup_node(shared, tmp_path):
     _, primary, backup = shared
     revision, keys, leases = content(primary)

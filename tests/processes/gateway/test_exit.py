@@ -173,6 +173,7 @@ def test_clients_notice_nothing_while_the_daemon_and_the_gateway_are_replaced(gu
     assert events.read_text().split()[2::3] == [*map(str, range(int(last) + 1))]
 
 
+@only_long
 @pytest.mark.parametrize("is_restart", [True, pytest.param(False, marks=only_long)], ids=["restart", "stop"])
 def test_each_kind_of_call_in_flight_gets_its_real_answer_or_is_sent_to_another_gateway(guardians, is_restart):
     node, hold = guardians.node, guardians.node.run_dir / "hold"
@@ -227,6 +228,7 @@ def test_a_stop_ends_a_replaced_gateway_that_still_has_calls(guardians):
     guardians.assert_exits(old)
 
 
+@only_long
 def test_a_stopped_gateway_ends_its_watches_and_takes_its_waiters_out_of_a_locks_queue(guardians):
     gateway, foodctl = guardians.listening(), guardians.node.cluster.foodctl
     held = gateway.ok("lock/lock", name=b"door")["key"]
@@ -286,6 +288,7 @@ def test_a_stop_does_not_wait_for_calls_that_wait_for_a_primary(guardians, was_p
         assert connection.recv(12) == b"HTTP/1.1 503"
 
 
+@only_long
 def test_the_sockets_go_to_no_other_process_and_another_kind_of_guardian_ends_the_gateway(lone_guardians):
     gateway, run_dir = lone_guardians.linger(lone_guardians.listening()), lone_guardians.node.run_dir
     grandchild = ["sh", "-c", '"$@"; true', "-", sys.executable, "-c", ASK_FOR_SOCKETS, run_dir / "ports.sock"]
@@ -317,6 +320,7 @@ def test_a_gateway_does_not_linger_without_its_lock_file(guardians):
     guardians.assert_exits(gateway)
 
 
+@only_long
 def test_a_gateway_lingers_only_for_a_limited_time(lone_guardians):
     gateway = lone_guardians.listening({"shutdown.LINGER_S_MAX": HOUR_S + 0.5})  # it drains DRAIN_S_MAX before that
     gateway.process.send_signal(signal.SIGUSR1)

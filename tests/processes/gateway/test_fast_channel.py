@@ -212,6 +212,7 @@ async def test_gateway_falls_back_to_zeromq_without_the_socket(cluster, way):
     assert await way.ask("w", "put", b"k", b"v") and way.sent
 
 
+@only_long
 @pytest.mark.parametrize(
     "socket_is_there", [True, pytest.param(False, marks=only_long)], ids=["gateway.sock", "zeromq"]
 )

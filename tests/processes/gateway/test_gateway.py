@@ -135,6 +135,7 @@ def test_watch_ends_on_an_isolated_node(cluster: Cluster, nodes: dict[str, Gatew
     promote_best(cluster)
 
 
+@only_long
 def test_watch_ends_with_its_gateway_and_resumes_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
     with closing(Gateway.beside(cluster["n2"], port=PORT + 1)) as first:
         eventually("it becomes healthy", first.ready)

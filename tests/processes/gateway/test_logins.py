@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 from support.daemons import report, serving
 from support.gateways import Endpoint, Gateway, gateways
+from support.marks import only_long, plain_cases
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
@@ -66,6 +67,7 @@ def test_only_http_endpoints_are_open_without_a_login(nodes):
     assert Endpoint(nobody.endpoint, "made.up").error("kv/range", key=b"k") == OLD_LOGIN
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("key_file_exists", [True, False])
 def test_a_key_file_in_the_gateways_environment_gives_clients_no_rights(
     cluster, nodes, tmp_path, monkeypatch, key_file_exists
@@ -95,6 +97,7 @@ def test_user_can_access_its_keys_and_query_itself(nodes):
     assert {alice.error(path, **fields) for path, fields in refused} == {DENIED}
 
 
+@only_long
 def test_a_failed_login_costs_time_here_and_the_primary_nothing(cluster, nodes):
     nobody, reads = nodes["n3"], report(cluster["n1"])["reads"][0]
     for name in ("alice", "bob", "shared", "x" * 200):
@@ -121,6 +124,7 @@ def test_revoked_permission_ends_a_watch_before_the_next_change(nodes):
     root.ok("auth/user/grant", user="alice", role="app")
 
 
+@only_long
 def test_setting_the_same_password_keeps_logins_valid(cluster, nodes, tmp_path, monkeypatch):
     root, alice = nodes["n1"].logged_in("root"), nodes["n3"].logged_in("alice")
     root.ok("auth/user/changepw", name="alice", password="secret")
@@ -131,6 +135,7 @@ def test_setting_the_same_password_keeps_logins_valid(cluster, nodes, tmp_path, 
     assert alice.error("kv/put", key=b"app/k") == ""
 
 
+@only_long
 def test_token_expiry_extended_by_one_gateway_reaches_the_others(cluster, nodes, monkeypatch):
     async def used_elsewhere():
         daemons = Daemons([cluster["n2"].socket_path, cluster["n1"].endpoint, cluster["n3"].endpoint])

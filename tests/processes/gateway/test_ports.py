@@ -81,6 +81,7 @@ def test_user_nobody_is_refused(local, tmp_path):
             eventually("the log names the remedy", lambda: re.search(r"usermod -aG \S+ nobody", node.log))
 
 
+@only_long
 def test_metrics_need_no_etcd_port_and_count_failures_and_requests(tmp_path):
     """After a failure Pacemaker stops and starts the node, as is done here."""
     began = time.monotonic()
@@ -108,6 +109,7 @@ def test_metrics_need_no_etcd_port_and_count_failures_and_requests(tmp_path):
         assert re.findall(rf":(\d+) .*pid={node.gateway()},", listening) == [str(METRICS)]
 
 
+@only_long
 def test_agent_parameter_starts_a_gateway_that_is_replaced_if_it_hangs(tmp_path):
     """The guardian kills the hung gateway, which ends its watches. The log names an unprotected or taken port."""
     with closing(RealNode(tmp_path)) as node, ExitStack() as stack:

@@ -14,7 +14,7 @@ from support.etcd_judge import HistoryError, judge
 from support.gateways import Gateway, gateway_of, gateways
 from support.load_process import EtcdLoadProcess
 from support.long import SEED, size
-from support.marks import alone_if_long
+from support.marks import alone_if_long, only_long
 
 pytestmark = alone_if_long
 
@@ -28,6 +28,7 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
+@only_long
 @pytest.mark.parametrize(
     ("defect", "violation"),
     [

@@ -6,6 +6,7 @@ from contextlib import aclosing
 
 import pytest
 from support.daemons import serving
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S
 
 from food.client.errors import BadRequest
@@ -90,6 +91,7 @@ async def test_a_change_that_is_too_large_for_a_packet_is_polled_at_once(cluster
     assert [poll.silent_endpoint for poll in follower.channel.polls] == ["", ""]
 
 
+@only_long
 @following
 async def test_another_node_supplies_the_changes_while_the_own_daemon_is_frozen(cluster, follower, monkeypatch):
     await follower.write_and_follow()

@@ -69,6 +69,7 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
     assert GUARDIAN_KILLED in node.reason
 
 
+@only_long
 def test_stop_terminates_the_crash_reporter_and_leaves_nothing(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
@@ -100,6 +101,7 @@ def test_crash_reporter_exits_when_the_guardian_exits_cleanly(node: AgentNode) -
     assert not node.cli.calls("--fail")
 
 
+@only_long
 def test_killed_crash_reporter_is_replaced_and_reports_a_backup_at_once(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [first] = node.crash_reporters()

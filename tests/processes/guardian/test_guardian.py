@@ -69,6 +69,7 @@ def test_stop_terminates_all_processes_and_clears_all_but_the_default_scores(nod
     assert not node.cli.calls("--fail")
 
 
+@only_long
 def test_daemon_requests_during_a_stop_leave_nothing_behind(node):
     node.up()
     orders = [{"order": 2, "score": 1000}, {"order": 3, "attributes": {"food-state": "in sync"}}]
@@ -121,6 +122,7 @@ def test_a_killed_backup_is_reported_at_once(node):
     assert node.cli.score is None
 
 
+@only_long
 def test_failure_count_survives_restarts(node):
     node.up()
     assert node.hello()["failures"] == 0
@@ -158,6 +160,7 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(node):
     assert "stalled" in node.recorded_reason
 
 
+@only_long
 def test_suspended_daemon_is_spared_while_its_peer_is_paused_too(node):
     node.set_constants({"controllers.stall.EXTENDED_TIMEOUT_S": HOUR_S})
     node.up("primary", 1000, "--watchdog-ms", "500")
@@ -185,6 +188,7 @@ def test_attributes_are_set_only_once_their_names_can_be_persisted(node):
     assert (node.run_dir / "attributes").read_text() == "food-state\nfood-store"
 
 
+@only_long
 def test_a_refused_state_is_reported_without_its_value_and_blocks_nothing(node):
     node.up()
     (node.cli.directory / "refuse.food-state").touch()
@@ -251,6 +255,7 @@ def test_missing_attribute_counts_as_cleaned_up(node):
     assert not (node.run_dir / "attributes").exists()
 
 
+@only_long
 def test_orphaned_cli_process_does_not_undo_the_cleanup(node):
     node.set_constants({"cleanup.ORPHANS_LIMIT_S": HOUR_S})
     slow = node.cli.directory / "slow.crm_master"
@@ -307,6 +312,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(node):
     eventually("new limit", lambda: "stalled" in node.recorded_reason)
 
 
+@only_long
 def test_configuration_file_on_a_hung_disk_blocks_nothing(node):
     config = node.directory / "food.toml"
     config.touch()
@@ -483,6 +489,7 @@ def test_refuses_python_without_assertions(node):
     assert done.returncode == 1 and "-O" in done.stderr
 
 
+@only_long
 def test_a_host_name_is_looked_up_again_if_that_failed(node):
     tool = node.cli.bin / "getent"
     node.cli.list_nodes(NODES | {"n2": "host2"})

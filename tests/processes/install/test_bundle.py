@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from support import bundle
+from support.marks import plain_cases
 from support.paths import ROOT
 
 BUILDER = ROOT / "deploy/bundle"
@@ -67,6 +68,7 @@ def test_wrong_node_never_reaches_the_installer(tmp_path: Path, built_for, argum
     assert (done.returncode, done.stdout) == (code, "") and message in done.stderr
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("version", ["3.9", "3.10", "3.11.2", "311"])
 def test_builder_refuses_an_unusable_python_version(tmp_path: Path, version: str) -> None:
     argv = [sys.executable, BUILDER, "--python-version", version, tmp_path / "out"]

@@ -30,6 +30,7 @@ def runs_todays_daemon(client):
     return any(answer and answer["self"]["version"] == __version__ for answer in client.status().answers.values())
 
 
+@only_long
 def test_the_previous_food_dev_runs_todays_daemon_and_gateway(tree, tmp_path):
     gateway = Endpoint(f"127.0.0.1:{ETCD_PORT}")
     code = (

@@ -169,6 +169,7 @@ def new_reader(context, tmp_path):
     )
 
 
+@only_long
 @pytest.mark.parametrize("is_dns_down", [True, False])
 def test_the_gates_reader_uses_the_saved_addresses_until_dns_answers(tmp_path, monkeypatch, is_dns_down):
     with WitnessHost(WITNESS_PORT) as host, zmq.Context() as context:

@@ -183,6 +183,7 @@ def test_the_directory_defaults_to_that_of_the_unit():
         assert f" serve {parser().parse_args(argv).directory} " in unit
 
 
+@only_long
 def test_only_a_terminal_gets_advice_on_how_to_install_the_file_and_only_for_a_new_name(host):
     quiet = host.run("add", "--address", ADDRESS, "a")  # an option may stand between DIR and NAME
     assert (quiet.returncode, quiet.stderr) == (0, "")
@@ -197,6 +198,7 @@ def test_only_a_terminal_gets_advice_on_how_to_install_the_file_and_only_for_a_n
     assert b"name b" not in advice and new.stdout.split()[-1].encode() not in advice
 
 
+@only_long
 def test_the_list_shows_which_clusters_have_called(host):
     called, _ = host.add("called", "idle")
     with Caller(called) as call:

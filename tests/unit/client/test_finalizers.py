@@ -94,6 +94,7 @@ def play(cluster, monkeypatch, target):
     return collector
 
 
+@only_long
 @pytest.mark.parametrize("is_complete", [False, pytest.param(True, marks=only_long)])
 def test_finalizer_in_a_background_thread_costs_no_lock(cluster, monkeypatch, is_complete):
     def is_reached(target):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from support.marks import only_long
 
 from food import Client, Compacted, Delete, Item, Put, Refused
 from food.client import range_reader
@@ -54,6 +55,7 @@ def drop_exports(cluster):
     cluster.exports.running.clear()
 
 
+@only_long
 def test_generated_listings_show_one_revision(client, cluster, writer, monkeypatch):
     run = client._run
     rng = random.Random(1)

@@ -12,6 +12,7 @@ import pytest
 from simulator.shell.simulation import Sockets
 from simulator.witness import witnessed_pair
 from support import common_faults as common
+from support.marks import plain_cases
 from support.misconfigurations import VERSION, recorded
 from support.statuses import report
 
@@ -194,6 +195,7 @@ class Pair:
         )
 
 
+@plain_cases(8)
 @pytest.mark.parametrize(
     "faults", [*((fault,) for fault in FAULTS), *PAIRS], ids=lambda faults: ", ".join(map(str, faults))
 )

@@ -8,6 +8,7 @@ import pytest
 from simulator import invariants
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from support.long import size
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code
 from food.daemon.health.food_state import core_conditions
@@ -53,6 +54,7 @@ def test_only_member_is_not_told_to_move_its_role() -> None:
     assert rename_texts(sim, "N1") == [Code.MEMBER_RENAMED(node="N1", former="n1", with_remedy=False).text]
 
 
+@only_long
 @pytest.mark.parametrize("running", [("N2", "n3"), ("N2",)])
 def test_remedy_for_a_rename_waits_until_all_members_answer(running: tuple[str, ...]) -> None:
     sim = bootstrapped(3)
@@ -76,6 +78,7 @@ def test_only_member_asks_pacemaker_about_its_silent_peer(renamed: tuple[str, ..
     assert checks.start_due_check(sim.now) == peer
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("renamed", [("n1",), ("n2",), ("n1", "n2")])
 def test_a_rename_does_not_hide_a_split_brain(renamed: tuple[str, ...]) -> None:
     with (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from simulator.scripted import bootstrapped
+from support.marks import plain_cases
 
 from food.core.raft.messages import NO_EPOCH, START, Ack, Fetch, Goodbye, Heartbeat, Poll
 from food.core.raft.peers import POLL_INTERVAL_MS
@@ -36,6 +37,7 @@ def sleep_ms(ticks):
     return round(ticks.sleep_s * 1000)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("size", "name"), [(1, "n1"), (2, "n1"), (2, "n2"), (3, "n1"), (3, "n3")])
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
     sim = bootstrapped(size)
@@ -66,6 +68,7 @@ def test_silent_member_ends_idle_mode(silent, name):
     assert sleep_ms(ticked(sim, name)) == TICK_MS
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
 def test_member_becomes_idle_after_a_long_wait_for_peers(size, left):
     sim = bootstrapped(size)

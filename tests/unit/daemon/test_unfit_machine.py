@@ -15,6 +15,7 @@ from typing import Any
 import msgpack
 import pytest
 from support.foodctl import Foodctl
+from support.marks import only_long
 from support.paths import ROOT
 from support.stores import applied, reopen, save_and_reopen
 
@@ -124,6 +125,7 @@ def test_a_page_that_sqlite_could_not_load_is_no_finding() -> None:
         assert raised.type is error_type
 
 
+@only_long
 def test_sqlite_runs_out_of_memory_at_every_step_of_a_start(healthy: Path) -> None:
     """This runs in a subprocess, because SQLite's heap limit can only be lowered."""
     program = """

@@ -6,6 +6,7 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S
 
 from food.foodctl import bench
@@ -21,6 +22,7 @@ def counted_bench(cluster, monkeypatch) -> None:
     monkeypatch.setattr(bench, "CLEAN_WAIT_S", HANG_TIMEOUT_S)
 
 
+@only_long
 @pytest.mark.parametrize("reads", [False, True])
 def test_bench_measures_and_cleans_up(foodctl, cluster, reads: bool) -> None:
     words = ["bench", "--clients", "1,20", "--seconds", "0.003", *["--reads"][: int(reads)]]

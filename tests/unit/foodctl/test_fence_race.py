@@ -12,6 +12,7 @@ from xml.etree.ElementTree import SubElement
 
 import pytest
 from support.long import SEED, size
+from support.marks import plain_cases
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.setup import fencing_delay, measured
@@ -119,6 +120,7 @@ def pairs(monkeypatch):
     return generate()
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("shorten_delay", [False, True])
 def test_after_setup_one_node_wins_every_race_and_the_doctor_agrees(pairs, shorten_delay):
     for seed, pair in pairs:

@@ -8,6 +8,7 @@ import random
 import pytest
 from support.foodctl import Foodctl
 from support.long import SEED, size
+from support.marks import plain_cases
 from unit.foodctl.restart.model import Model
 
 from food.client.errors import Unavailable
@@ -63,6 +64,7 @@ def setup(model, monkeypatch):
     return setup
 
 
+@plain_cases(1)
 @every_condition
 @pytest.mark.parametrize(("node", "stops"), [("n2", ["n2"]), ("n1", ["n2", "n1"])])
 def test_a_restart_ends_at_the_first_node_that_gains_a_condition(model, code, node, stops):
@@ -71,6 +73,7 @@ def test_a_restart_ends_at_the_first_node_that_gains_a_condition(model, code, no
     assert model.stops == stops
 
 
+@plain_cases(1)
 @every_condition
 def test_setup_fails_if_a_node_gains_a_condition(model, setup, code):
     node = model.nodes["n2"]

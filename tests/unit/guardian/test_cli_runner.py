@@ -6,6 +6,7 @@ import signal
 import time
 
 import pytest
+from support.marks import plain_cases
 from support.waiting import HANG_TIMEOUT_S, HOUR_S
 from unit.guardian.guardians import Guardians
 
@@ -74,6 +75,7 @@ def test_a_tool_that_cannot_be_run_fails_with_the_matching_status(tmp_path, monk
     assert Script("not-executable").run()[0] == cli_runner.EXIT_FAILED
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("state", ["up", "isolated", "stalled", "dead", "stopping"])
 def test_tools_that_fail_at_once_are_not_retried_at_once(state):
     """If no process can be forked, a job ends in the iteration that started it."""

@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from support.marks import only_long
 
 from food.conditions.catalog import Code
 from food.guardian import drill_watch
@@ -64,6 +65,7 @@ def test_the_result_of_a_drill_that_has_rebooted_the_node_is_stored_once_it_is_k
     assert node.attempts.read_text() == attempts and not node.lines
 
 
+@only_long
 def test_the_attempts_to_store_a_result_are_limited(node):
     node.cib.write_text(STARTED)
     assert node.run(10 * EVERY_S) == [Code.DRILL_UNREAD]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from support.marks import plain_cases
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.base import RETRY_S_MAX
@@ -11,6 +12,7 @@ TEXTS = {"food-state": "in sync", "food-store": "a, start 3"}
 SET = {("n1", name): text for name, text in TEXTS.items()}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("kind", "words"), [("set_score", "score"), ("set_attribute", "attributes")])
 def test_a_cli_tool_that_keeps_failing_is_named_until_it_works(kind, words):
     guardians = Guardians(1)

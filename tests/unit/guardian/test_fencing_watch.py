@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code
 from food.guardian import fencing_watch
@@ -44,6 +45,7 @@ def node(tmp_path, monkeypatch):
     return node
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -66,6 +68,7 @@ def test_an_unchanged_cib_is_not_read_and_its_next_change_is_read_at_once(node):
     assert node.poll(corosync="totem.token (u32) = 5000", result="[]") == []
 
 
+@only_long
 def test_the_votes_count_as_a_change_only_with_a_quorum_device(node):
     assert node.poll(votes="A,V,NMW", result=FAULT) == []
     assert node.poll(corosync="quorum.device.model (str) = net", result="[]") == node.poll(result=FAULT) == []
@@ -77,6 +80,7 @@ def test_a_repair_is_noticed_sooner_than_a_fault(node):
     assert node.poll(fencing_watch.FAULT_EVERY_S, cib='<cib epoch="3"/>', result="[]") == []
 
 
+@only_long
 def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node):
     node.peers = ["n2", "n3"]
     assert node.poll(result=FAULT) == node.poll(cib="") == [Code.FENCE_RACE_UNSAFE]
@@ -86,6 +90,7 @@ def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node
     assert node.poll(3 * EVERY_S, result="[]") == []
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("cib", ['<cib epoch="1"/>', '<cib epoch="2"/>', ""], ids=["unchanged", "changed", "failed"])
 def test_an_overdue_round_is_reported_until_the_checks_succeed(node, cib):
     (node.directory / "cib").write_text(cib)

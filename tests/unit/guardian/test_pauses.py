@@ -5,6 +5,7 @@ import random
 from types import SimpleNamespace
 
 import pytest
+from support.marks import only_long, plain_cases
 
 from food.guardian import pauses as module
 from food.guardian.controllers.base import Job, JobResult
@@ -117,6 +118,7 @@ def test_there_is_no_threshold_without_both_timeouts(name, value):
     assert pause_threshold_ms(runtime_values(3_000) | {TOTEM_PREFIX + name: value}) is None
 
 
+@only_long
 def test_every_pause_that_can_get_the_node_fenced_exceeds_the_threshold():
     rng, fenced = random.Random(1), 0
     for _ in range(10_000):
@@ -164,6 +166,7 @@ class GuardianUnderTest:
         )
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_reload_never_hides_a_pause(seed):
     """Interleave reloads, pauses and the steps of peer checks, some of which fail.

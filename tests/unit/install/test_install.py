@@ -9,6 +9,7 @@ import sys
 import tomllib
 
 import pytest
+from support.marks import only_long, plain_cases
 from support.paths import AGENT, ROOT
 
 from food import __version__
@@ -61,6 +62,7 @@ def test_ruff_reads_every_script():
     assert "agent/food" in scripts and scripts <= {*PROJECT["tool"]["ruff"]["extend-include"]}
 
 
+@only_long
 def test_a_staging_root_gets_all_files_and_a_second_installation_leaves_nothing_of_the_first(tmp_path):
     library = tmp_path / "usr/local/lib/food"
     for name in ("food/former.py", "food.new/interrupted.py", "bin/python3"):
@@ -150,6 +152,7 @@ exec(sys.argv[0]) if flags == "-Ic" else runpy.run_path(sys.argv[0], run_name="_
 """
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("python", "start_reason"),
     [(None, "install food on this node"), (OLD_PYTHON, "needs Python 3.11")],
@@ -181,6 +184,7 @@ def test_the_installed_agent_gives_its_metadata_without_python(tmp_path):
     subprocess.run(["sh", "-n", agent], check=True)
 
 
+@only_long
 def test_the_installed_agent_is_compiled_once_and_works_without_that_copy(tmp_path):
     agent, run = installed_agent(tmp_path), tmp_path / "run"
     (tmp_path / "fcntl.py").write_text("raise SystemExit('imported from the current directory')")

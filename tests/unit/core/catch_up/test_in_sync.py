@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from simulator.limits import bounded
 from simulator.node import ISOLATION_MS
+from support.marks import plain_cases
 from unit.core.clusters import bootstrapped, paired
 
 from food.conditions.catalog import Code
@@ -60,6 +61,7 @@ def verdicts(sim):
     return found | {"member remove": sim.status(removal) != "behind"}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("writes", "value_bytes", "age_ms", "is_in_sync"),
     [

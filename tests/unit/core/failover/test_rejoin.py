@@ -4,6 +4,7 @@ import msgpack
 import pytest
 from simulator.scripted import paired
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.conditions.catalog import Code
 from food.core.environment import Promotability
@@ -73,6 +74,7 @@ def await_readmission(sim):
     assert sim.replica("n1").pair.paired_peer()
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("make", SETUPS)
 @pytest.mark.parametrize(("lost", "survivor"), [("n1", "n2"), ("n2", "n1")])
 def test_after_the_readmission_either_node_survives_the_loss_of_the_other(make, lost, survivor):
@@ -151,6 +153,7 @@ def test_a_peer_that_has_promised_a_newer_epoch_is_readmitted_too():
     await_readmission(sim)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("obstacle", [{"adopted": False}, {"agent_broken": True}])
 def test_a_node_that_pacemaker_cannot_promote_readmits_its_peer_without_showing_a_score(obstacle):
     sim = demoted_alone()

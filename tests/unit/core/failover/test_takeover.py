@@ -6,6 +6,7 @@ import msgpack
 import pytest
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code
 from food.core.environment import Promotability, SizeBounds
@@ -308,6 +309,7 @@ def test_a_takeover_never_outbids_another_candidate():
     assert sim.role("n2") == "backup" and sim.replica("n2").local.promise.number == 2
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("make", "promotability", "gives_way"),
     [(three, Promotability.REFUSED, True), (three, Promotability.UNKNOWN, False), (two, Promotability.REFUSED, False)],
@@ -469,6 +471,7 @@ def test_only_the_node_that_may_continue_may_fence_at_once_and_it_then_keeps_the
     assert not sim.invariants.members.away
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("make", [three, two])
 def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make):
     sim = make()
@@ -491,6 +494,7 @@ def test_a_promoted_node_that_keeps_stalling_backs_off_and_its_peers_do_not(make
     assert not n1.lent_role._false_alarms
 
 
+@only_long
 def test_nodes_that_stall_in_turn_warn_while_that_keeps_a_lease_alive():
     sim, ttl_ms = two(), 8_000
     sim.send("n1", "grant", 7, ttl_ms)
@@ -553,6 +557,7 @@ def test_a_takeover_lasts_as_long_as_a_survivor_catches_up(winner):
     assert primaries(sim) == [winner] and sim.replica(winner).local.promise.number == 2
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("make", [three, two])
 @pytest.mark.parametrize("fate", ["dies", "is demoted", "stops"])
 def test_only_a_fault_of_the_node_that_takes_its_role_back_leads_to_another_takeover(make, fate):
@@ -621,6 +626,7 @@ def test_a_primary_without_disk_space_leaves_the_claim_to_its_peer():
     assert writes(sim, "n2")
 
 
+@only_long
 def test_a_primary_whose_role_nobody_takes_does_not_keep_stepping_down():
     sim = after_a_takeover(three)
     sim.node("n1").crash()

@@ -10,6 +10,7 @@ import pytest
 from support.bit_flips import flip_bit
 from support.commands import Machine
 from support.long import SEED, size
+from support.marks import plain_cases
 from unit.core.sole_node import Node
 
 from food.conditions.refusals import Reason
@@ -65,6 +66,7 @@ def contents(state):
     return state.applied, state.revision, state.hash, state.pack_records(), [*state.sessions], len(state.rows)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("log_version", [EXACT_LIMITS_VERSION - 1, LOG_VERSION])
 def test_a_result_is_right_or_nothing_happens(log_version):
     r, seen = Random(SEED), Counter()
@@ -102,6 +104,7 @@ def with_row_of_log_version_1():
     return machine
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("with_row", [with_current_row, with_row_of_log_version_1])
 def test_a_blind_put_inherits_no_flipped_bit(with_row):
     for bit in range(8 * HASH_BYTES, 8 * len(with_row().state.rows[b"key0"])):

@@ -11,6 +11,7 @@ from simulator.limits import bounded
 from simulator.node import Frame
 from simulator.scripted import ScriptedSimulation
 from support.commands import Machine, command
+from support.marks import plain_cases
 from support.users import ALICE, WITH_ALICE
 from unit.core.clusters import bootstrapped
 
@@ -69,6 +70,7 @@ def test_a_small_write_waits_for_one_bulk_command_of_a_burst(sim: ScriptedSimula
     assert [(name, result.status) for name, result in sim.replies] == [(name, 0) for name in (1, "small", 2, 3, 4, 5)]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_commands_of_each_session_keep_their_order(sim: ScriptedSimulation, seed: int) -> None:
     rng, sent = Random(seed), dict.fromkeys((0, open_session(sim), open_session(sim)), 0)

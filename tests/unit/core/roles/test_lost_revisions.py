@@ -2,6 +2,7 @@
 
 import pytest
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.core.raft.replica_state import LOST_REVISIONS
 from food.core.roles.lost_revisions import CLOCK_BEGINS_MS
@@ -27,6 +28,7 @@ def revision_of_first_write(survivor, unix_ms):
     return replica.local.state.revision
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("first", "second"), [("n1", "n2"), ("n2", "n1"), ("n1", "n1")])
 def test_a_later_survivor_begins_above_an_earlier_one(first, second):
     assert revision_of_first_write(first, NOW_MS) + 10**6 < revision_of_first_write(second, NOW_MS + MINUTE_MS)

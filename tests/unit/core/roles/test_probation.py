@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 from simulator.witness import witnessed_pair
+from support.marks import only_long, plain_cases
 from support.statuses import health_of
 
 from food.conditions.catalog import Code
@@ -76,6 +77,7 @@ def time_to_rejoin_ms(sim):
     return waited_ms
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("lost", [BLOCKED_CONNECTION, LOST_ENTRIES])
 def test_a_peer_that_answers_polls_but_gets_no_entry_is_dropped_and_stays_out_until_it_keeps_up(lost):
     sim = drop_peer(pair(), lost)
@@ -156,6 +158,7 @@ def test_the_primarys_own_stall_is_not_the_peers_fault():
     assert not is_alone(sim)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("lost", [BLOCKED_CONNECTION, LOST_ENTRIES])
 @pytest.mark.parametrize("running_ms", [0, TAKEOVER_MS // 2])
 def test_the_primarys_stalls_neither_restart_nor_stop_the_gap(lost, running_ms):
@@ -216,6 +219,7 @@ def begin_rejoin(sim):
         sim.tick()
 
 
+@only_long
 def test_a_failed_rejoin_is_a_relapse():
     sim = drop_peer(pair())
     begin_rejoin(sim)
@@ -248,6 +252,7 @@ EXITS = {
 }
 
 
+@plain_cases(2)
 @pytest.mark.parametrize("name", EXITS)
 def test_a_probation_ends_early(name):
     sim = drop_peer(pair())
@@ -356,6 +361,7 @@ def test_a_claim_that_lands_after_the_gap_still_drops_the_peer():
     assert is_alone(sim) and sim.invariants.members.number == number + 1
 
 
+@only_long
 def test_a_peer_that_has_kept_up_since_the_witness_failed_stays_a_member():
     sim = pair()
     sim.cut_from_witness = {"n1"}
@@ -367,6 +373,7 @@ def test_a_peer_that_has_kept_up_since_the_witness_failed_stays_a_member():
     assert not is_alone(sim) and sim.write_status(b"waits") == 0
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("slow_node", ["n1", "n2"])
 def test_a_rejoin_gets_more_time_beside_a_slow_disk(slow_node):
     sim = drop_peer(pair())

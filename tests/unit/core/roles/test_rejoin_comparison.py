@@ -2,6 +2,7 @@
 
 import pytest
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.core.environment import Promotability
 from food.core.raft import replica_state
@@ -78,6 +79,7 @@ def test_a_peer_with_another_state_stays_out_and_writes_go_on(writes):
     assert sim.write_status(b"later") == 0
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("writes", "is_beyond_recent"), [(0, False), (1, False), (7, False), (20, True)])
 def test_a_peer_rejoins_within_two_polls_of_its_first_digest_under_any_load(monkeypatch, writes, is_beyond_recent):
     if is_beyond_recent:

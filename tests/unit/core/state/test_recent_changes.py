@@ -8,6 +8,7 @@ import pytest
 from support.columns import to_columns
 from support.commands import Machine
 from support.long import size
+from support.marks import plain_cases
 
 from food.core.state import historical_reads, recent_changes
 from food.core.state.change_block import CHANGE_BYTES
@@ -109,6 +110,7 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
     return states
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(10))
 def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, machine = Random(seed), Machine()

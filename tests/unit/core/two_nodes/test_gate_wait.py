@@ -5,6 +5,7 @@ import random
 import pytest
 from simulator.fence_race import BOUND_MS, LIMIT_MS, PEER, POWER_OFF_MS, STEP_MS, FenceRace
 from support.long import SEED, size
+from support.marks import only_long, plain_cases
 
 from food.core.environment import Promotability
 from food.core.two_nodes.fence_gate import ANNOUNCED_FENCING_MS
@@ -39,6 +40,7 @@ def schedule(rng, race, winner):
     return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", [WINNER_DIES_WHILE_FENCING, *range(SEED, SEED + size(2, 40, 40))])
 def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     rng, race = random.Random(seed), FenceRace()
@@ -72,6 +74,7 @@ def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     assert winner in race.off and (has_died or loser not in race.off)
 
 
+@only_long
 @pytest.mark.parametrize("situation", ["healthy", "dead winner"])
 def test_a_record_without_evidence_ends_the_wait_exactly_at_the_bound(situation):
     race = FenceRace()
@@ -86,6 +89,7 @@ def test_a_record_without_evidence_ends_the_wait_exactly_at_the_bound(situation)
     assert {fencing.waited_ms for fencing in fencings} == {BOUND_MS}
 
 
+@only_long
 def test_only_the_limit_ends_the_wait_after_an_outage_of_the_witness_and_a_restart():
     race = FenceRace()
     race.split("n1")
@@ -135,6 +139,7 @@ def test_a_link_that_returns_only_briefly_leaves_one_node_that_serves(up_ms):
     assert race.serves_alone(survivor)
 
 
+@only_long
 def test_a_rejoin_ends_the_wait_only_if_this_node_could_claim_and_is_not_being_fenced():
     race, fencing = waiting_race()
     race.sim.cut_from_witness = set(PEER)
@@ -177,6 +182,7 @@ def test_a_claim_is_evidence_before_the_record_shows_the_next_membership():
     assert race.sim.record().claimant_node == "n1" and fencing.wait.is_extended(BOUND_MS)
 
 
+@only_long
 def test_a_gate_without_the_witness_ends_at_its_bound_while_it_hears_its_peer():
     race = FenceRace()
     race.sim.cut_from_witness = {"n1"}
@@ -186,6 +192,7 @@ def test_a_gate_without_the_witness_ends_at_its_bound_while_it_hears_its_peer():
     assert fencing.waited_ms == BOUND_MS
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("is_confirmed_before", [False, True])
 def test_only_a_confirmation_during_the_wait_ends_it(is_confirmed_before):
     race = FenceRace()
@@ -211,6 +218,7 @@ def blind_race():
     return race, first, race.request_fencing("n2")
 
 
+@only_long
 @pytest.mark.parametrize("takeover_ms", [1_000, 0], ids=["repair", "removal of the takeover"])
 def test_an_event_that_both_gates_see_ends_neither_wait(takeover_ms):
     race, first, second = blind_race()
@@ -235,6 +243,7 @@ def test_a_claim_ends_a_blind_wait_after_one_bound_unless_the_limit_is_near(left
     assert not is_ended or fencing.passed_ms - returned_ms >= BOUND_MS
 
 
+@only_long
 @pytest.mark.parametrize("left_bounds, takes_over", [(4, True), (1.5, False)])
 def test_a_blind_wait_prevents_a_takeover_only_near_its_limit(left_bounds, takes_over):
     race, _, _ = blind_race()
@@ -261,6 +270,7 @@ def test_the_gate_of_an_empty_store_reads_the_witness_itself(is_dead):
     assert fencing.waited_ms == (BOUND_MS if is_dead else None)
 
 
+@only_long
 def test_a_peers_report_of_no_witness_is_void_once_the_witness_has_answered():
     race = FenceRace()
     race.sim.cut_from_witness = set(PEER)
@@ -274,6 +284,7 @@ def test_a_peers_report_of_no_witness_is_void_once_the_witness_has_answered():
     assert race.serves_alone("n1") and fencing.passed_ms is None
 
 
+@only_long
 def test_a_claim_ends_no_blind_wait_if_the_peer_relies_on_this_nodes_lack_of_the_witness():
     race = FenceRace()
     race.sim.cut_from_witness = {"n1"}

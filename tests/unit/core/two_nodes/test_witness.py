@@ -303,6 +303,7 @@ def test_an_outdated_parameter_does_not_bypass_the_witness():
     assert not try_to_write_alone(sim, "n2", "n1")
 
 
+@only_long
 def test_three_members_do_not_consult_the_witness_until_they_are_two_again():
     sim = witnessed_pair(3)
     sim.command("n1", "add", "n3.1")
@@ -451,6 +452,7 @@ def test_a_sole_member_can_drop_its_witness():
     assert not sim.invariants.members.witness and sim.replica("n1").witness.problem() is None
 
 
+@only_long
 @pytest.mark.parametrize("field", [pytest.param("number", marks=only_long), "commit"])
 def test_a_record_that_is_ahead_of_both_members_is_reported_until_the_witness_is_replaced(field):
     """Both disks were restored, or a clone of the cluster uses the same file. Starting the peer would not help."""
@@ -479,6 +481,7 @@ def test_a_record_that_is_ahead_of_one_member_is_not_blamed():
     assert Code.WITNESS_RECORD_AHEAD not in codes(sim, "n1") | codes(sim, "n2")
 
 
+@only_long
 def test_a_backup_notices_that_it_reads_a_copy_of_the_witness():
     sim = witnessed_pair()
     long_enough_ms = (UNCHANGED_READS_MAX + 2) * CALL_INTERVAL_MS

@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 import pytest
 from support.blank import blank
+from support.marks import only_long
 
 from food.conditions.catalog import Code
 from food.core import iteration
@@ -329,6 +330,7 @@ def test_a_role_that_stays_with_a_deposed_primary_is_reported_as_a_failure(depos
     assert len(deposed.orders("fail")) == 2
 
 
+@only_long
 @pytest.mark.parametrize("told_by", ["nobody", "report", "monitor", "promote"])
 def test_deposed_member_of_two_blocks_failover_until_it_restarts(deposed: Node, monkeypatch, told_by) -> None:
     monkeypatch.setattr(ReplicaState, "voters", (ME.store, OTHER.store))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.witness import witnessed_pair
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Promotability
@@ -59,6 +60,7 @@ def without_primary() -> Watched:
     return watched
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("survey", "why"),
     [
@@ -90,6 +92,7 @@ def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
     assert (watched.said, watched.surveys.promotion_blocker) == ({None}, Code.BLOCKED_NEVER_LEADS(node="n2"))
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "answers",
     [
@@ -129,6 +132,7 @@ def test_member_of_two_is_ready_only_once_the_peers_termination_is_proven() -> N
     assert watched.surveys.unpromoted == Code.UNPROMOTED_BLOCKED(cause=BAN)
 
 
+@only_long
 def test_text_does_not_flap_and_polls_slow_down() -> None:
     """Other resources are started and stopped meanwhile."""
     watched = without_primary()
@@ -154,6 +158,7 @@ def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
     assert Watched(bootstrapped(3)).run(3 * IDLE_INTERVAL_MS, IDLE | {"ban": "food-never-leads", "promoted": True}) == 3
 
 
+@only_long
 def test_intermittent_cli_failure_does_not_keep_polls_frequent() -> None:
     watched, answers = Watched(bootstrapped(3)), (BANNED | {"promoted": True}, None)
     watched.run(IDLE_INTERVAL_MS + FAST_POLLING_MS, *answers)
@@ -236,6 +241,7 @@ def test_a_failing_scheduler_does_not_end_its_refusal() -> None:
     assert watched.surveys.promotion_blocker == Code.BLOCKED_BY_SCHEDULER(node="n2")
 
 
+@only_long
 def test_a_stranded_follower_is_reported_from_an_idle_cluster_and_permits_a_takeover() -> None:
     watched = with_takeover()
     strands = PROMOTES | {"plan": PROMOTES["plan"] | {"stranded": ["vip"]}}
@@ -245,6 +251,7 @@ def test_a_stranded_follower_is_reported_from_an_idle_cluster_and_permits_a_take
         assert (promotability(watched), watched.surveys.promotion_blocker) == (Promotability.ALLOWED, None)
 
 
+@only_long
 def test_a_follower_that_runs_nowhere_is_a_condition_of_its_own() -> None:
     watched = with_takeover()
     down = PROMOTES | {"plan": PROMOTES["plan"] | {"down": ["app"]}}
@@ -253,6 +260,7 @@ def test_a_follower_that_runs_nowhere_is_a_condition_of_its_own() -> None:
         assert watched.surveys.outlook.follower_fault(watched.node.now) == fault
 
 
+@only_long
 def test_the_warning_about_a_follower_begins_and_ends_although_the_cluster_stays_busy(monkeypatch) -> None:
     monkeypatch.setattr(promotion_outlook, "BUSY_MS_MAX", 2 * IDLE_INTERVAL_MS)
     watched = with_takeover()
@@ -262,6 +270,7 @@ def test_the_warning_about_a_follower_begins_and_ends_although_the_cluster_stays
         assert watched.surveys.outlook.stranded_followers(watched.node.now) == stranded
 
 
+@only_long
 def test_a_failed_run_keeps_the_last_answer_and_the_second_one_is_a_warning() -> None:
     watched = with_takeover()
     watched.run(1_000, PROMOTES)
@@ -320,6 +329,7 @@ def test_an_interim_primary_that_has_lost_its_majority_and_score_still_learns_of
     assert promotability(watched) is Promotability.REFUSED
 
 
+@only_long
 def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it() -> None:
     watched = with_takeover(witnessed_pair())
     watched.node.change_environment(promotability=Promotability.ALLOWED)
@@ -336,6 +346,7 @@ def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it(
     assert found == ["UNKNOWN", "ALLOWED", "UNKNOWN", "UNKNOWN", "REFUSED", "UNKNOWN"]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("status", "leader"),
     [
@@ -357,6 +368,7 @@ def test_an_offer_is_accepted_only_if_the_plan_promotes_this_node_without_a_rest
     assert [node.name for node in watched.sim.nodes if node.running.primary] == ([leader] if leader else [])
 
 
+@only_long
 @pytest.mark.parametrize(
     ("plan", "score"),
     [

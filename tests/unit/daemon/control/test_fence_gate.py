@@ -4,6 +4,7 @@ import pytest
 from simulator.fence_race import FenceRace
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.daemon.control.fence_gate import deserves_vote, may_fence
 
@@ -26,6 +27,7 @@ def test_while_both_members_are_needed_the_gate_holds_each_but_not_against_itsel
     assert [passes(sim, "n1", "n2"), passes(sim, "n2", "n1"), passes(sim, "n1", "n1")] == [False, False, True]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("cut_ms", [300, 700, 1_200, 5_500])
 @pytest.mark.parametrize("healed_ms", [300, 700, 2_000])
 def test_while_the_link_flaps_only_the_node_that_will_continue_deserves_the_vote(cut_ms, healed_ms):
@@ -50,6 +52,7 @@ def test_an_empty_store_is_held():
     assert sim.replica("n2").local.committed_members is None and not passes(sim, "n2", "n1")
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     "make, enabled",
     [(witnessed_pair, ""), (witnessed_pair, "n1"), (paired, "n1 n2"), (lambda: bootstrapped(3), "n1 n2 n3")],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from support.long import size
+from support.marks import plain_cases
 
 from food.conditions.catalog import Code
 from food.core.raft.membership import RESPONSIVE_MS
@@ -29,6 +30,7 @@ def alone() -> ScriptedSimulation:
     return sim
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("shown", [True, False])
 @pytest.mark.parametrize("after_ms", range(0, 800, size(300, 100, 50)))
 def test_returning_node_can_continue_whenever_the_demote_comes(after_ms: int, shown: bool) -> None:

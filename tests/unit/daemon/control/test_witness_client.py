@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.conditions.catalog import Code
 from food.daemon.control.witness_client import WitnessClient
@@ -14,6 +15,7 @@ from food.shared.security.witness_file import WitnessFile
 LINKS = {"n1": "192.0.2.1,127.0.0.1", "n2": "192.0.2.2,2001:db8::2", "n3": "192.0.2.3"}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("address", "member"), [("192.0.2.1", "n1"), ("2001:db8:0::2", "n2"), ("192.0.2.3", ""), ("127.0.0.1", "")]
 )

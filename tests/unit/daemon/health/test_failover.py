@@ -8,6 +8,7 @@ import pytest
 from simulator.node import NO_SPACE
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.witness import witnessed_pair
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
@@ -37,6 +38,7 @@ def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
     sim.run(500)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     sim = paired() if size == 2 else bootstrapped(size)
@@ -46,6 +48,7 @@ def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     }
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("size", "node", "blocks"), [(2, "n1", True), (2, "n2", True), (3, "n1", True), (3, "n2", False)]
 )
@@ -138,6 +141,7 @@ def test_a_member_that_lacks_compacted_entries_does_not_count() -> None:
     assert blocked(sim) == dict.fromkeys(("n1", "n2"), no_majority(Code.BLOCKED_CATCHING_UP(node="n3")))
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("cause", "why"),
     [
@@ -174,6 +178,7 @@ def test_a_peer_without_a_score_blocks_the_failover_even_if_it_names_no_reason()
     assert blocked(sim) == {"n1": Code.BLOCKED_NO_SCORE(node="n2").text}
 
 
+@only_long
 def test_a_witness_outage_does_not_hide_that_the_peer_has_no_score() -> None:
     sim = witnessed_pair()
     sim.cut_from_witness.add("n2")
@@ -228,6 +233,7 @@ def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
     assert blocked(sim) == {}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("setup", "takeover_ms", "bypassable"),
     [
@@ -244,6 +250,7 @@ def test_a_backup_node_is_bypassable_if_the_primary_needs_no_proof_of_its_end(se
     assert {name for name in sim.names if is_bypassable(sim.replica(name))} == bypassable
 
 
+@only_long
 def test_a_backup_node_is_not_bypassable_while_the_primary_cannot_use_the_witness() -> None:
     sim = witnessed_pair()
     for name in sim.names:

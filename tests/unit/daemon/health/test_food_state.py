@@ -7,6 +7,7 @@ import pytest
 from simulator.scripted import bootstrapped
 from simulator.shell.instance import NOTHING
 from simulator.shell.simulation import Sockets
+from support.marks import only_long, plain_cases
 from support.statuses import report
 
 from food.client.status import Status
@@ -52,6 +53,7 @@ SOURCES = {
 }
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("source", SOURCES)
 def test_backups_condition_is_visible_through_the_primary(source):
     sim = bootstrapped(3)
@@ -77,6 +79,7 @@ def test_every_condition_that_is_not_ok_is_sent_to_peers():
     assert problem.severity is Severity.WARNING and conditions_for_peers([*routine, problem]) == (problem,)
 
 
+@only_long
 def test_constantly_changing_state_is_still_written():
     backup = Node(bootstrapped(3), "n3")
     backup.run(4_000)

@@ -7,6 +7,7 @@ import pytest
 from simulator.scripted import bootstrapped, paired
 from simulator.shell.instance import NOTHING
 from simulator.shell.simulation import Sockets
+from support.marks import only_long, plain_cases
 from support.problems import is_stated
 from support.statuses import report
 
@@ -100,6 +101,7 @@ def no_delay(monkeypatch):
     monkeypatch.setattr(guardian_client, "ATTRIBUTE_QUIET_MS", 0)
 
 
+@only_long
 @pytest.mark.parametrize("name", ["n1", "n3"])
 def test_every_condition_has_the_level_that_the_check_gives_it(cluster, no_delay, name):
     node = cluster.nodes[name]
@@ -165,6 +167,7 @@ def test_every_conclusion_has_a_situation():
     assert {code for *_, code in SITUATIONS.values()} == {code for code in Code if code.value.kind is Kind.CONCLUSION}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("situation", SITUATIONS)
 def test_every_conclusion_is_written_within_a_minute(cluster, situation):
     cause, name, code = SITUATIONS[situation]
@@ -175,6 +178,7 @@ def test_every_conclusion_is_written_within_a_minute(cluster, situation):
     assert all(literal in cluster.nodes[name].state for literal, *_ in string.Formatter().parse(code.value.message))
 
 
+@only_long
 def test_a_lost_backup_node_of_three_is_named_once(cluster):
     cluster.sim.node("n3").crash()
     cluster.run(MINUTE_MS // 4)
@@ -182,6 +186,7 @@ def test_a_lost_backup_node_of_three_is_named_once(cluster):
         assert is_stated(Code.PEER_DOWN(node="n3"), text) and text.count("n3") == 1 and "losing n1 or n2 " in text
 
 
+@only_long
 def test_a_blocker_is_shown_only_if_it_lasts_and_is_cleared_at_once():
     cluster = Cluster(paired())
     cluster.run(WRITTEN_MS)
@@ -200,6 +205,7 @@ def test_a_blocker_is_shown_only_if_it_lasts_and_is_cleared_at_once():
     assert [level for _, level in cluster.primary.writes] == ["ok", "warning", "ok"]
 
 
+@only_long
 def test_the_level_changes_only_with_the_text_and_a_failover_is_not_critical(cluster):
     cluster.sim.node("n1").crash()
     cluster.run(15_000)
@@ -210,6 +216,7 @@ def test_the_level_changes_only_with_the_text_and_a_failover_is_not_critical(clu
         assert "critical" not in levels and all(map(str.__ne__, states, states[1:]))
 
 
+@only_long
 def test_a_standing_warning_does_not_let_a_brief_conclusion_through(cluster):
     load_certificate(cluster.primary, -1, 9)
     cluster.run(15_000)

@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from support.marks import only_long
 from support.paths import ROOT
 
 from food.daemon.memory import hugepages
@@ -53,6 +54,7 @@ def test_rows_move_into_huge_pages() -> None:
         assert asked
 
 
+@only_long
 def test_the_setting_never_is_respected(tmp_path: Path) -> None:
     never = tmp_path / "enabled"
     never.write_text("always madvise [never]\n")

@@ -7,6 +7,7 @@ import sys
 import threading
 
 import pytest
+from support.marks import plain_cases
 from support.paths import ROOT
 from support.waiting import eventually
 
@@ -31,6 +32,7 @@ print(*(getattr(check(addresses), "code", "works") for check, addresses in check
 """
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("fault", "v4", "v6"),
     [

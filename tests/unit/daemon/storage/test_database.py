@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.marks import only_long
 from support.paths import ROOT
 from support.stores import ONE, applied, corruption_of, entries_of, overwrite_byte, reopen, save_and_reopen
 
@@ -100,6 +101,7 @@ def test_a_failed_checkpoint_is_fatal(tmp_path: Path) -> None:
             store.checkpoint_if_due()
 
 
+@only_long
 def test_checkpoints_keep_the_write_ahead_log_small(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         for index in range(1, 61):

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from support.commands import FIRST_EPOCH, command
 from support.long import SEED, size
+from support.marks import plain_cases
 
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
@@ -140,6 +141,7 @@ DAMAGE = {
 }
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("which", [2, -1])
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_damage_loses_only_the_history_up_to_that_point(node, damage, which):
@@ -212,6 +214,7 @@ def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
     assert sum(path.stat().st_size for path in node.files) < 4_200
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(5, 50, 50)))
 def test_history_never_has_a_gap_after_a_restart(tmp_path, monkeypatch, seed):
     """A node may die at any moment, even between the history save and the transaction. `Node.restart` checks."""

@@ -27,6 +27,7 @@ def stored_bytes(store: Store) -> int:
     return found
 
 
+@only_long
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 10, 10)))
 def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """After random writes, deletes and restarts, over few or many keys of any size, every restart finds the state."""
@@ -75,6 +76,7 @@ def mostly_deleted(store: Store) -> State:
     return state
 
 
+@only_long
 def test_flushes_without_changes_sweep_deleted_rows(tmp_path: Path) -> None:
     """Sweeping continues until most outdated rows are gone, or almost all if the disk is nearly full."""
     with closing(Store(tmp_path, "n1")) as store:

@@ -12,6 +12,7 @@ from random import Random
 
 import pytest
 from support.long import SEED, size
+from support.marks import only_long, plain_cases
 from support.paths import ROOT
 from support.stores import applied, corruption_of, killed_after, reopen, save_and_reopen
 
@@ -55,6 +56,7 @@ def test_damage_to_the_only_earlier_commit_is_corruption(tmp_path: Path, place: 
     assert f"byte {first}" in corruption_of(tmp_path)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("at", [0, 9, 17, 25])
 def test_a_damaged_header_in_front_of_frames_is_corruption(tmp_path: Path, at: int) -> None:
     killed_after(tmp_path, 3)
@@ -110,6 +112,7 @@ def test_a_last_transaction_written_out_of_order_is_a_torn_end(tmp_path: Path) -
     assert reopen(tmp_path).log.last.index == 5
 
 
+@only_long
 def test_a_kill_in_the_middle_of_a_spilled_transaction_is_no_corruption(tmp_path: Path) -> None:
     """A transaction that is larger than the cache writes frames, and rewrites them, before it commits."""
     killed_after(tmp_path, 3)

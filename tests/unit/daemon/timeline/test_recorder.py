@@ -7,6 +7,7 @@ from simulator.limits import limited
 from simulator.scripted import bootstrapped, paired
 from simulator.timeline import recording, restart_after, rows_of
 from simulator.witness import witnessed_pair
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code
 from food.conditions.timeline import FAILURE_LAG_S, ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
@@ -269,6 +270,7 @@ def test_a_restarted_successor_learns_how_long_the_last_primary_has_served():
     assert 2_600 <= rows_of(sim.nodes)[0].pause_ms <= 2_900
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("has_condition", [True, False])
 def test_a_readmission_does_not_end_the_pause(has_condition):
     sim = paired()
@@ -442,6 +444,7 @@ def test_a_move_does_not_explain_a_stop():
     assert summary(sim) == [("alone", "n1", "resource_failed", "n2")]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("successor", ["n1", "n2"])
 def test_an_interim_primary_is_not_said_to_have_been_demoted(successor):
     sim = default_pair()
@@ -480,6 +483,7 @@ def test_a_crash_that_has_its_row_is_not_the_cause_of_the_next():
     assert summary(sim)[-1] == ("promotion", "n1", "crashed", "n1")
 
 
+@only_long
 def test_a_successor_that_has_missed_a_primary_does_not_repeat_its_row():
     sim = bootstrapped(5)
     sim.run(300)
@@ -525,6 +529,7 @@ def test_a_stop_long_after_a_demote_is_the_cause_only_if_all_nodes_stop(stopped,
     assert summary(sim) == [("promotion", successor, *expected)]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("failed_s", "cause"), [(0, "resource_failed"), (-30, "stopped"), (30, "stopped")])
 def test_a_restarted_primary_learns_of_a_failure_at_the_beginning_of_the_pause(clock_errors_ms, failed_s, cause):
     sim = bootstrapped(1)
@@ -543,6 +548,7 @@ def test_a_restarted_primary_learns_of_a_failure_at_the_beginning_of_the_pause(c
     assert summary(sim) == [("promotion", "n1", cause, "n1")]
 
 
+@only_long
 @pytest.mark.parametrize("learner", ["n1", "n2"])
 @pytest.mark.parametrize(
     ("shown", "after_s", "cause"),

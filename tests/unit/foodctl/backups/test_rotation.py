@@ -17,6 +17,7 @@ from unittest import mock
 
 import pytest
 from support.foodctl import Foodctl
+from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HOUR_S, eventually
 
@@ -338,6 +339,7 @@ def test_foodctl_and_the_daemon_agree_on_the_reserve():
     assert (disk_space.RESERVE_BYTES, disk_space.RESERVE_PART) == (store.RESERVE_BYTES, store.RESERVE_PART)
 
 
+@only_long
 def test_the_timers_hour_exists_on_every_day_in_every_time_zone():
     hour = int(re.search(r"^OnCalendar=\*-\*-\* (\d\d):00$", (ROOT / "deploy/food-backup@.timer").read_text(), re.M)[1])
     days = [datetime(2027, 1, 1, hour) + timedelta(days) for days in range(365)]

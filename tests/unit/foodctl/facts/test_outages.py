@@ -13,6 +13,7 @@ from xml.etree.ElementTree import Element, SubElement
 
 import pytest
 from support.foodctl import Foodctl
+from support.marks import only_long
 from support.misconfigurations import CASES, VERSION, recorded
 
 from food.client.errors import Unavailable
@@ -73,6 +74,7 @@ def dangers(facts: Facts) -> list[str]:
     return [finding.name for finding in run_checks(facts) if finding.level == "danger"]
 
 
+@only_long
 @pytest.mark.parametrize("quorum", [True, False])
 def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
     for nodes in itertools.product(NODES, repeat=2):

@@ -5,6 +5,7 @@ import random
 import pytest
 from support.foodctl import Foodctl
 from support.long import SEED, size
+from support.marks import plain_cases
 from unit.foodctl.restart.model import POINT_S, Killed, Model
 
 from food.conditions.catalog import Code
@@ -45,6 +46,7 @@ def sweep(monkeypatch, members):
         yield Model(monkeypatch, members), point
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("members", "learners", "order"),
     [(1, 0, "n1"), (1, 1, "n2 n1"), (2, 0, "n2 n1"), (2, 1, "n3 n2 n1"), (5, 0, "n2 n3 n4 n5 n1")],
@@ -55,6 +57,7 @@ def test_each_node_restarts_once_and_the_primary_last(monkeypatch, members, lear
     assert not model.constraints
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("members", [2, 3])
 @pytest.mark.parametrize("holder_dies", [False, True])
 def test_the_next_run_finishes_a_killed_one(monkeypatch, members, holder_dies):
@@ -79,6 +82,7 @@ def test_food_returns_on_every_node_although_nobody_deletes_the_constraint(monke
         assert model.primary and all(node.in_sync for node in model.nodes.values())
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("members", [2, 3])
 def test_a_restart_continues_through_a_failover(monkeypatch, members):
     for model, point in sweep(monkeypatch, members):
@@ -87,6 +91,7 @@ def test_a_restart_continues_through_a_failover(monkeypatch, members):
         assert min(starts(model).values()) > 1 and not model.constraints
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("lost", ["n1", "n2", "n3"])
 def test_the_loss_of_a_node_ends_the_restart_and_the_next_finishes_it(monkeypatch, lost):
     for model, point in sweep(monkeypatch, 3):
@@ -133,6 +138,7 @@ def test_a_ban_that_pacemaker_ignores_is_not_repeated_forever(monkeypatch):
     assert (len(bans), model.stops, model.constraints) == (STEPS_PER_NODE_MAX, [], {})
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("purpose", temporary_constraints.Purpose)
 def test_a_restart_waits_for_the_constraint_of_another_command(monkeypatch, purpose):
     model = Model(monkeypatch, 3)
@@ -189,6 +195,7 @@ def test_an_unreachable_witness_blocks_no_restart_but_its_refusal_does(monkeypat
     assert_finishes(model)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("closing", "named", "waits_after"), [("", "", ""), ("n1 n2 n3", "", "n2 n3"), ("n3", "", "n3"), ("n1", "n1", "n1")]
 )

@@ -5,6 +5,7 @@ import json
 
 import pytest
 from support.http2_wire import Socket, Wire
+from support.marks import plain_cases
 from support.virtual_time import now
 from unit.gateway.outages import CUT_OFF, FAILOVER, in_virtual_time
 
@@ -44,6 +45,7 @@ async def held_lock(state):
     await state.write("txn", [], [["put", b"a/1", b"", 1]], [])
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("path", WAITING)
 @pytest.mark.parametrize(("members", "least_s", "most_s"), [(3, 2.5, 5), (2, 30, 34)])
 def test_a_waiting_call_that_needs_a_leader_ends_where_there_is_no_majority(path, members, least_s, most_s):
@@ -62,6 +64,7 @@ def test_a_waiting_call_that_needs_a_leader_ends_where_there_is_no_majority(path
     in_virtual_time(members, test)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("path", WAITING)
 @pytest.mark.parametrize(("members", "seconds"), [(3, 200), (2, 28)])
 def test_waiting_call_survives_failover_even_if_started_during_it(path, members, seconds):

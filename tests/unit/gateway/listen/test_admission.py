@@ -21,6 +21,7 @@ import pytest
 from hpack import Decoder, Encoder
 from support.certificates import revoke
 from support.http2_wire import grpc_fields
+from support.marks import plain_cases
 from support.waiting import HANG_TIMEOUT_S, eventually
 from unit.gateway.listen.listening import reserved_port, visit
 
@@ -365,6 +366,7 @@ def test_tls_12_is_served_on_request_and_with_good_ciphers_only(allowed, certifi
     assert visit(client, **closed(certificates, tls12=allowed)) == [allowed, False, False, True]
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 def test_revoked_certificate_loses_its_connections(version, certificates, tmp_path, monkeypatch, either_loop, capfd):
     monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.certificates import revoke
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.waiting import HANG_TIMEOUT_S, eventually
 from unit.gateway.listen.listening import visit
 
@@ -181,6 +181,7 @@ def test_a_revoked_authority_ends_all_access(site, chain, before, after, revoked
     )
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(
     ("chain", "before", "after", "keeps_access"),
     [

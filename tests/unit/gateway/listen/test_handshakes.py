@@ -11,6 +11,7 @@ import time
 
 import pytest
 from support.certificates import revoke
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, eventually
 from unit.gateway.listen.listening import visit
 from unit.gateway.state_daemons import StateDaemons
@@ -67,6 +68,7 @@ def get(port, pki, name, path="/version", trusts="ca", newest=ssl.TLSVersion.TLS
     return ""
 
 
+@only_long
 def test_each_refused_handshake_is_counted_and_each_cause_logged_once(pki, either_loop, capfd):
     refused = {
         "not in etcd_ca": {"name": "foreign"},

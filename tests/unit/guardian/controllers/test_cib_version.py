@@ -2,6 +2,7 @@
 
 import pytest
 from simulator.shell.cli import SCORE
+from support.marks import plain_cases
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.cib_version import OVERDUE_S, POLL_S
@@ -22,6 +23,7 @@ def test_nothing_else_is_read_while_the_cib_does_not_change():
     assert {job for _, _, job in guardians.jobs} == {"get_cib_version", "list_nodes"}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("delay_s", [0.0, 0.5, 1.0, 1.5])
 @pytest.mark.parametrize("poll", ["works", "fails", "hangs"])
 def test_a_lost_score_and_a_lost_attribute_are_restored(poll, delay_s):

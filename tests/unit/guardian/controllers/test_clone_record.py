@@ -1,6 +1,7 @@
 """Tests for the clone's record that it has had data (food/guardian/controllers/clone_record.py)."""
 
 import pytest
+from support.marks import only_long
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.attributes import QUIET_S
@@ -41,6 +42,7 @@ def test_only_a_complete_answer_counts(status, output, parsed):
     assert parse_clone(status, output) == parsed
 
 
+@only_long
 def test_the_primary_writes_the_record_once_and_not_while_the_role_may_move():
     guardians = Guardians(3)
     for _ in range(5):
@@ -84,6 +86,7 @@ def test_a_cib_that_cannot_be_read_does_not_count_as_a_new_cluster():
     assert guardians.run(11.0).of["n2"].clone_record.had_data
 
 
+@only_long
 def test_a_write_that_fails_is_repeated_with_a_backoff():
     guardians = Guardians(2)
     guardians.failing = {"set_clone_record"}

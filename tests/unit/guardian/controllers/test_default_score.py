@@ -5,6 +5,7 @@ tests/scores shows how Pacemaker uses it.
 
 from __future__ import annotations
 
+from support.marks import only_long
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.attributes import DEFER_S_MAX, QUIET_S
@@ -15,6 +16,7 @@ from food.pacemaker.tools import Instance
 ALL = dict.fromkeys(("n1", "n2", "n3"), "-INFINITY")
 
 
+@only_long
 def test_default_score_is_written_only_where_it_is_missing():
     """Each write is a change of the cluster's configuration."""
     guardians = Guardians(3).run(5.0)
@@ -24,6 +26,7 @@ def test_default_score_is_written_only_where_it_is_missing():
     assert not guardians.ran("set_default_score") and len(guardians.ran("get_default_score")) == 2 * (3 + 1 + 1)
 
 
+@only_long
 def test_deleted_or_changed_default_score_is_restored():
     guardians = Guardians(3).run(5.0)
     for name, node in guardians.cib.items():

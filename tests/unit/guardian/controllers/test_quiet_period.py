@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 from simulator.shell.cli import SCORE, NodeState
+from support.marks import plain_cases
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.cib_version import POLL_S
@@ -29,6 +30,7 @@ def test_a_quiet_cluster_is_queried_only_at_the_limit():
     assert counts == {"get_cib_version": 2, "list_nodes": 2}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_lost_score_is_restored_as_soon_as_with_polling(seed):
     rng = random.Random(seed)

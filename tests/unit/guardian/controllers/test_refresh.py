@@ -4,6 +4,7 @@ from itertools import pairwise
 
 import pytest
 from simulator.shell.cli import SCORE
+from support.marks import only_long
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.attributes import CHECK_S
@@ -51,6 +52,7 @@ def test_a_lagging_cib_does_not_cost_the_score(guardians):
     assert guardians.run(30.0).scores == {"n1": 2000} and not guardians.ran("delete")
 
 
+@only_long
 def test_refreshes_that_do_not_help_become_rare_and_a_later_loss_is_repaired_at_once(guardians):
     for _ in range(1200):
         guardians.cib["n1"].attributes.clear()

@@ -1,11 +1,13 @@
 """Tests for the checks of the promotion score, and for late results. test_reconciler.py covers its correction."""
 
 import pytest
+from support.marks import plain_cases
 from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.base import Job, JobResult
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("tool_s", "least", "most"), [(0.03, 28, 30), (1.0, 8, 12), (2.5, 3, 5)])
 @pytest.mark.parametrize("kind", ["get_cib_version", "get_score"])
 def test_checks_take_at_most_a_fifth_of_the_time(kind, tool_s, least, most):

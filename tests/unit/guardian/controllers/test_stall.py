@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 from support.long import size
+from support.marks import plain_cases
 from unit.guardian.guardians import Guardians
 
 from food.core.failover.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
@@ -28,6 +29,7 @@ def test_every_score_of_the_daemons_can_be_marked():
         assert has_stall_mark(score - 1) and not has_stall_mark(score)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("nodes", [2, 3, 7])
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_one_daemon_is_killed_at_watchdog_ms(nodes, name):
@@ -38,6 +40,7 @@ def test_one_daemon_is_killed_at_watchdog_ms(nodes, name):
     assert not guardians.logged(name, "killed only after")
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("nodes", "names"), [(1, "n1"), (2, "n1 n2"), (3, "n1 n3"), (3, "n2 n3"), (5, "n1 n2 n4")])
 def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
     guardians = Guardians(nodes).run(BEGIN_S)
@@ -142,6 +145,7 @@ def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nod
     assert guardians.run(5.0).scores["n1"] == score
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("watchdog_ms", "isolation_ms"), [(1500, 1500), (8000, 1500), (60_000, 600), (1500, 4000)])
 @pytest.mark.parametrize("stalled", ["n2 n3", "n2", "n3", ""])
 def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_ms, isolation_ms, stalled):
@@ -151,6 +155,7 @@ def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_
     assert guardians.run(4.0).scores["n1"] == (1000 if stalled == "n2 n3" else None)
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("banned", ["n2", "n7"])
 @pytest.mark.parametrize("score", size([9, 10], *[[None, -1, 9, 10, 99, 100]] * 2))
 def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(banned, score):
@@ -186,6 +191,7 @@ def test_a_node_that_fails_to_mark_its_score_counts_as_running():
     assert killed_after(guardians.run(2.0)) == {"n1": LIMIT_S}
 
 
+@plain_cases(1)
 @pytest.mark.parametrize(("tool_s", "lag_s"), [(0.03, 1.5), (0.8, 0.02), (0.6, 0.6)])
 def test_on_a_busy_cluster_the_kill_waits_for_the_marks(tool_s, lag_s):
     for names, killed in ((("n1", "n2"), []), (("n1",), ["n1"])):

@@ -11,6 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 from support.cib_file import use_cib_file
+from support.marks import only_long
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
@@ -119,6 +120,7 @@ def test_an_invalid_record_and_that_of_another_clone_are_ignored(facts_with, cha
     assert names(facts_with(RECORD.replace("n2", "n3").replace(*change))) == []
 
 
+@only_long
 @pytest.mark.skipif(not shutil.which("crm_attribute"), reason="needs Pacemaker's tools")
 def test_a_backup_without_an_upload_does_not_hide_that_the_uploads_have_ended(monkeypatch, tmp_path):
     path = shutil.copy(ROOT / "tests/scores/2.xml", tmp_path)
