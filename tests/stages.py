@@ -84,7 +84,7 @@ LANES = {
     "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
-# These run once all lanes have finished.
+# These run once all lanes have finished. A cluster test that is marked `alone` must be a long one.
 LAST_STAGES = {"plain": [ALONE], "long": [CLUSTER_ALONE, ALONE], "release": [CLUSTER_ALONE, ALONE]}
 
 

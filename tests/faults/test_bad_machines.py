@@ -32,7 +32,7 @@ from faults.single_node import (
     refused,
 )
 from support.agent_node import parameters
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import ADDRESS, PORT, RealNode
 from support.tables import one_of_each_kind
@@ -148,16 +148,7 @@ PLACES = (
 )
 
 
-@plain_cases(1)
-@pytest.mark.parametrize(
-    "place",
-    one_of_each_kind(
-        PLACES,
-        lambda place: place.fault,
-        "the clients' port is taken",
-        "a link in place of a lock",
-    ),
-)
+@pytest.mark.parametrize("place", one_of_each_kind(PLACES, lambda place: place.fault, "the clients' port is taken"))
 def test_a_start_says_what_to_repair_and_succeeds_once_that_is_done(node: RealNode, seed: Path, place: Place) -> None:
     shutil.copytree(seed, node.data_dir)
     usual = node.environment

@@ -92,15 +92,12 @@ PARAMETERS = (
 REPLACED = tuple(name for name in RELOADABLE if name != "key_file")
 
 
-@plain_cases(1)
 @pytest.mark.parametrize(
     "wrong",
     one_of_each_kind(
         PARAMETERS,
         lambda wrong: f"{wrong.parameter}={wrong.file or wrong.value!r:.40}",
         "port='many'",
-        "user='nobody-at-all'",
-        """args="--log-level 'debug\"""",
     ),
 )
 def test_invalid_parameter_is_refused_by_name_and_stops_nothing(node: RealNode, living: RealNode, wrong: Wrong) -> None:

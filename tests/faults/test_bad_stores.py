@@ -22,7 +22,7 @@ from faults.single_node import (
     write_keys,
 )
 from support.daemons import Cluster, why
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 from support.real_node import PORT, RealNode
 from support.tables import one_of_each_kind
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -99,10 +99,7 @@ def killed_seed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return found.data_dir
 
 
-@plain_cases(1)
-@pytest.mark.parametrize(
-    "damage", one_of_each_kind(DAMAGES, lambda row: row.fault, "another format", "noise in the write-ahead log")
-)
+@pytest.mark.parametrize("damage", one_of_each_kind(DAMAGES, lambda row: row.fault, "noise in the write-ahead log"))
 def test_damaged_store_is_quarantined_intact_and_the_reason_is_recorded(
     node: RealNode, seed: Path, killed_seed: Path, damage: Damage
 ) -> None:

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 from scores.scheduler import Scheduler
 from support.long import SEED, size
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 from support.misconfigurations import facts_of
 
 from food.foodctl.doctor.checks.run import run_checks
@@ -123,8 +123,7 @@ def findings(cluster):
 CASES = [(layout, victim, cause) for layout in LAYOUTS for victim in "abc" for cause in ("ban", "failure")]
 
 
-@plain_cases(1)
-@pytest.mark.parametrize(("layout", "victim", "cause"), Random(SEED).sample(CASES, size(3, len(CASES), len(CASES))))
+@pytest.mark.parametrize(("layout", "victim", "cause"), Random(SEED).sample(CASES, size(1, len(CASES), len(CASES))))
 def test_exactly_the_followers_that_stay_stopped_are_named(layout, victim, cause, tmp_path, monkeypatch):
     resources, constraints, followers = LAYOUTS[layout]
     cluster = cluster_with(resources, constraints, tmp_path)

@@ -21,7 +21,7 @@ from scores.scheduler import InvalidTransition, Scheduler
 from simulator.scripted import bootstrapped
 from simulator.witness import witnessed_pair
 from support.long import SEED, size
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import SCORE_IN_SYNC, SCORE_INTERIM, SCORE_PRIMARY
@@ -173,8 +173,7 @@ def check_planned_change(cluster):
         assert not changed.allows("planned"), "a planned primary goes on, although no node is promoted"
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(6, 150, 400)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 150, 400)))
 def test_food_and_the_scheduler_agree_on_a_generated_configuration(seed, tmp_path):
     cluster, description = generated(Random(seed), tmp_path)
     print(description)

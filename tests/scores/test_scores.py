@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 from scores.pacemaker_model import PacemakerModel
 from simulator.node import NO_SPACE
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 
 from food.core.failover import promotion_score
 from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
@@ -375,7 +375,6 @@ PLAIN_RUN = {
 }
 
 
-@plain_cases(2)
 @pytest.mark.parametrize(
     "name", [name if name in PLAIN_RUN else pytest.param(name, marks=only_long) for name in SCENARIOS]
 )

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 from scores.scheduler import LIMIT_S, SAVED
 from support.long import SEED, size
-from support.marks import plain_cases
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks.run import run_checks
@@ -72,8 +71,7 @@ class SavedCib:
         return parse_node_state(0, self.run(shlex.join(get_node_state(Instance("food", "n1"), "n2"))))[1]
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(3, 60, 60)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 60, 60)))
 def test_cluster_options_are_read_as_pacemaker_reads_them(seed: int, tmp_path: Path) -> None:
     rng, sets = random.Random(seed), []
     for name in rng.sample(["cib-bootstrap-options", "first", "second"], rng.randint(1, 3)):

@@ -4,14 +4,12 @@ from random import Random
 
 import pytest
 from support.long import size
-from support.marks import plain_cases
 
 from simulator.limits import limited
 from simulator.scripted import bootstrapped
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", range(size(3, 12, 12)))
+@pytest.mark.parametrize("seed", range(size(1, 12, 12)))
 def test_only_corrupted_states_are_quarantined(seed: int) -> None:
     """A minority's states are corrupted at random during writes. The majority keeps serving, and the rest recover."""
     rng = Random(seed)

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
-from support.marks import only_long, only_release, plain_cases
+from support.marks import only_long, only_release
 from support.misconfigurations import facts_of, recorded
 from support.statuses import report
 
@@ -322,7 +322,6 @@ def situations():
             yield pytest.param(cluster, both, id=f"{cluster}: {', '.join(both)}", marks=only_release)
 
 
-@plain_cases(1)
 @pytest.mark.parametrize(("cluster", "faults"), [*situations()])
 def test_a_failover_that_is_reported_as_ready_works(cluster, faults):
     situation = Situation(cluster, faults)

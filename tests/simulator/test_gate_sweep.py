@@ -31,7 +31,7 @@ BOTH = "n1 n2"
 FOOD_STATES = ("running", "stopped", "hung")
 FAULTS = ("cut link", "n1 dies", "n2 dies")  # a dead switch is a cut link with which both nodes lose the witness
 BUSY_DCS = ("", "n1", "n2")
-FAULTS_AND_DCS = [(fault, dc) for fault in FAULTS for dc in BUSY_DCS if fault != f"{dc} dies"]
+FAULTS_AND_DCS = [(fault, dc) for dc in BUSY_DCS for fault in FAULTS if fault != f"{dc} dies"]
 # Who lacks the witness, and whether it was down before the fault:
 WITNESS_STATES = (("", False), *itertools.product(("n1", "n2", BOTH), (False, True)))
 # Each return falls at a random moment of its range: before the bounds, after them, at a busy DC's bound, at the limits.
@@ -268,7 +268,7 @@ class Run:
         return NO_WITNESS if race.sim.cut_from_witness.issuperset(working) else ""
 
 
-@plain_cases(1)
+@plain_cases(2)
 @pytest.mark.parametrize("fault, busy_dc", FAULTS_AND_DCS)
 def test_a_dead_node_is_fenced_a_serving_one_is_spared_and_never_both_go_off(fault, busy_dc):
     rng = random.Random(f"{SEED} {fault} {busy_dc}")

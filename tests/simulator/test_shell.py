@@ -2,7 +2,7 @@
 
 import pytest
 from support.long import SEED, size
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 
 from food.core.failover.commit_stall import CommitStall
 from food.core.two_nodes.peer_checks import ABSENT_MS, PeerChecks
@@ -15,8 +15,7 @@ from simulator.shell.simulation import ShellSimulation, play
 RUNS_MAX = 200  # runs to try until a defect is detected
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 80, 80)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 80, 80)))
 def test_random_runs_violate_no_rule(seed):
     play(seed)
 

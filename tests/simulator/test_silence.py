@@ -74,9 +74,9 @@ class TakeoverSimulation(ShellSimulation):
             yield from self._until("the restart", self._is_healthy)
 
 
-@plain_cases(1)
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("work", ["move", "standby_of_the_primary", pytest.param("rolling_restart", marks=only_long)])
+@plain_cases(1)
+@pytest.mark.parametrize("work", ["move", "standby_of_the_primary", "rolling_restart"])
 def test_planned_work_raises_no_warning_of_silence(size, work):
     sim = TakeoverSimulation(size)
     sim.run_script(sim.sleep(15))  # until no role is new

@@ -33,7 +33,7 @@ from processes.client.client_scenarios import DEEP, KEY, LOCK, SCENARIOS, Progra
 from processes.client.interruption_points import FOOD, Point, Tracer
 from support.daemons import Cluster
 from support.long import size
-from support.marks import only_long, only_release, plain_cases
+from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -375,7 +375,6 @@ def test_scenarios_call_every_public_method(store: Store, disturbance: Disturban
     assert not sorted(code.co_qualname for code in public - swept), "add scenarios to client_scenarios.py"
 
 
-@plain_cases(3)
 @pytest.mark.parametrize("disturbance", DISTURBANCES, ids=str)
 def test_invariant_holds_at_a_sample_of_points(store: Store, disturbance: Disturbance) -> None:
     targets = [(name, point) for name in PLAIN_SCENARIOS for point in points_of(store, disturbance, name)]

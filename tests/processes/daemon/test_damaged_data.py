@@ -87,7 +87,6 @@ def test_a_damaged_disk_is_repaired_while_the_only_member_keeps_serving():
         eventually("the warning", lambda: warns(cluster, node))
 
 
-@only_long
 def test_a_primary_with_damaged_memory_restarts_and_rejoins():
     with cluster_of(2, EAGER) as cluster:
         primary = store_value(cluster)

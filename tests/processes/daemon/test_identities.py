@@ -8,7 +8,6 @@ from contextlib import closing
 import pytest
 import zmq
 from support.daemons import serving, wait_for_same_state
-from support.marks import plain_cases
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.channels import Channels, Settings
@@ -79,7 +78,6 @@ def cluster():
         yield made
 
 
-@plain_cases(1)
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_root_on_any_node_is_admitted_and_may_act_for_other_users(cluster, node):
     with closing(Caller([cluster[node].socket_path])) as root:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.daemons import Cluster, report, serving
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
@@ -81,11 +81,10 @@ def pair() -> Iterator[Cluster]:
         yield started
 
 
-@plain_cases(1)
 @pytest.mark.parametrize(
     ("which", "words"),
     [
-        ("none", "foodctl client-key"),
+        pytest.param("none", "foodctl client-key", marks=only_long),
         pytest.param("another cluster's", "another cluster's", marks=only_long),
         ("its own", "rejected"),
     ],

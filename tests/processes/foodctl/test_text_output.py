@@ -16,7 +16,7 @@ import pytest
 from generators import subcommands
 from support import daemons
 from support.long import SEED, size
-from support.marks import only_long, plain_cases
+from support.marks import only_long
 
 from food.client.users import ROOT, SHARED
 from food.foodctl.command_line import parser
@@ -135,7 +135,6 @@ def test_no_command_sends_control_characters_to_a_terminal(foodctl, client, monk
             assert not [one for one in shown if unicodedata.category(one) in ("Cc", "Cf", "Cs")], (words, result)
 
 
-@plain_cases(2)
 @pytest.mark.parametrize("case", [*RESERVED, "binary", *range(size(3, 40, 40))])
 def test_a_script_can_restore_the_data_from_every_piped_output(foodctl, client, case):
     r = random.Random(f"{SEED} {case}")

@@ -45,7 +45,6 @@ def client(*endpoints):
     return Client([*endpoints], HANG_TIMEOUT_S)
 
 
-@only_long
 def test_only_local_clients_own_their_leases(pair):
     n1, n2 = pair
     boot = read_boot_token(str(n2.run_dir))

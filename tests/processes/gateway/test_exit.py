@@ -288,7 +288,6 @@ def test_a_stop_does_not_wait_for_calls_that_wait_for_a_primary(guardians, was_p
         assert connection.recv(12) == b"HTTP/1.1 503"
 
 
-@only_long
 def test_the_sockets_go_to_no_other_process_and_another_kind_of_guardian_ends_the_gateway(lone_guardians):
     gateway, run_dir = lone_guardians.linger(lone_guardians.listening()), lone_guardians.node.run_dir
     grandchild = ["sh", "-c", '"$@"; true', "-", sys.executable, "-c", ASK_FOR_SOCKETS, run_dir / "ports.sock"]

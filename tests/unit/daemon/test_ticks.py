@@ -37,7 +37,7 @@ def sleep_ms(ticks):
     return round(ticks.sleep_s * 1000)
 
 
-@plain_cases(1)
+@plain_cases(2)
 @pytest.mark.parametrize(("size", "name"), [(1, "n1"), (2, "n1"), (2, "n2"), (3, "n1"), (3, "n3")])
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
     sim = bootstrapped(size)

@@ -61,7 +61,7 @@ def verdicts(sim):
     return found | {"member remove": sim.status(removal) != "behind"}
 
 
-@plain_cases(1)
+@plain_cases(2)
 @pytest.mark.parametrize(
     ("writes", "value_bytes", "age_ms", "is_in_sync"),
     [

@@ -1,7 +1,6 @@
 """Tests that only a learner's copy of the survivor's own log neither refuses nor cancels `foodctl member survive`."""
 
 import pytest
-from support.marks import plain_cases
 from unit.core.clusters import paired
 
 from food.conditions.catalog import Code
@@ -42,7 +41,6 @@ REPLIES = {
 }
 
 
-@plain_cases(1)
 @pytest.mark.parametrize("moment", ["before the command", "before the promotion"])
 @pytest.mark.parametrize("case", REPLIES)
 def test_only_a_learners_copy_is_ignored(case, moment):

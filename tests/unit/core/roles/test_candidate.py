@@ -494,7 +494,7 @@ def test_a_barrier_that_nobody_confirms_in_time_fails_the_promote() -> None:
     assert sim.replica("n3").desired_score.score is None
 
 
-@plain_cases(1)
+@plain_cases(3)
 @pytest.mark.parametrize("size", range(1, 8))
 def test_every_size_elects_and_writes_and_elects_again(size: int) -> None:
     sim = bootstrapped(size)

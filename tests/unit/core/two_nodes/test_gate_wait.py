@@ -40,8 +40,7 @@ def schedule(rng, race, winner):
     return [*events, (rng.randrange(0, rng.choice([5_000, LIMIT_MS]), STEP_MS), winner_fences)]
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", [WINNER_DIES_WHILE_FENCING, *range(SEED, SEED + size(2, 40, 40))])
+@pytest.mark.parametrize("seed", [WINNER_DIES_WHILE_FENCING, *range(SEED, SEED + size(1, 40, 40))])
 def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
     rng, race = random.Random(seed), FenceRace()
     winner, loser = rng.sample(sorted(PEER), 2)

@@ -346,7 +346,7 @@ def test_an_interim_primary_keeps_asking_and_only_two_refusals_in_a_row_stop_it(
     assert found == ["UNKNOWN", "ALLOWED", "UNKNOWN", "UNKNOWN", "REFUSED", "UNKNOWN"]
 
 
-@plain_cases(1)
+@plain_cases(3)
 @pytest.mark.parametrize(
     ("status", "leader"),
     [

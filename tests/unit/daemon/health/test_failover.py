@@ -233,7 +233,7 @@ def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
     assert blocked(sim) == {}
 
 
-@plain_cases(1)
+@plain_cases(3)
 @pytest.mark.parametrize(
     ("setup", "takeover_ms", "bypassable"),
     [

@@ -32,7 +32,7 @@ print(*(getattr(check(addresses), "code", "works") for check, addresses in check
 """
 
 
-@plain_cases(1)
+@plain_cases(2)
 @pytest.mark.parametrize(
     ("fault", "v4", "v6"),
     [

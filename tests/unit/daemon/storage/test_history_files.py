@@ -214,8 +214,7 @@ def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
     assert sum(path.stat().st_size for path in node.files) < 4_200
 
 
-@plain_cases(1)
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(5, 50, 50)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 50, 50)))
 def test_history_never_has_a_gap_after_a_restart(tmp_path, monkeypatch, seed):
     """A node may die at any moment, even between the history save and the transaction. `Node.restart` checks."""
     rng = Random(seed)

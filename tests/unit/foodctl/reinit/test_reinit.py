@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 
 import pytest
 from support.foodctl import Foodctl
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 from support.reinit_facts import facts_on
 from support.stores import bootstrap_entry, put_entries
 
@@ -305,7 +305,7 @@ def test_a_run_killed_at_any_point_is_finished_by_the_next(new_model, size, conf
         model.assert_replaced()
 
 
-@only_long
+@plain_cases(1)
 @pytest.mark.parametrize("size", [2, pytest.param(3, marks=only_long)])
 @pytest.mark.parametrize("successor", ["", "n1"])
 def test_the_store_stays_if_the_primary_is_lost_or_changes_before_food_has_stopped(new_model, size, successor):

@@ -49,7 +49,7 @@ def sweep(monkeypatch, members):
 @plain_cases(1)
 @pytest.mark.parametrize(
     ("members", "learners", "order"),
-    [(1, 0, "n1"), (1, 1, "n2 n1"), (2, 0, "n2 n1"), (2, 1, "n3 n2 n1"), (5, 0, "n2 n3 n4 n5 n1")],
+    [(2, 1, "n3 n2 n1"), (1, 0, "n1"), (1, 1, "n2 n1"), (2, 0, "n2 n1"), (5, 0, "n2 n3 n4 n5 n1")],
 )
 def test_each_node_restarts_once_and_the_primary_last(monkeypatch, members, learners, order):
     model = Model(monkeypatch, members, learners)
@@ -197,7 +197,7 @@ def test_an_unreachable_witness_blocks_no_restart_but_its_refusal_does(monkeypat
 
 @plain_cases(1)
 @pytest.mark.parametrize(
-    ("closing", "named", "waits_after"), [("", "", ""), ("n1 n2 n3", "", "n2 n3"), ("n3", "", "n3"), ("n1", "n1", "n1")]
+    ("closing", "named", "waits_after"), [("n1 n2 n3", "", "n2 n3"), ("", "", ""), ("n3", "", "n3"), ("n1", "n1", "n1")]
 )
 def test_clients_get_time_to_return_to_a_port_that_was_closed(monkeypatch, closing, named, waits_after):
     model, pauses = Model(monkeypatch, 3), []

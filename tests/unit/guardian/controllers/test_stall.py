@@ -40,7 +40,7 @@ def test_one_daemon_is_killed_at_watchdog_ms(nodes, name):
     assert not guardians.logged(name, "killed only after")
 
 
-@plain_cases(1)
+@plain_cases(2)
 @pytest.mark.parametrize(("nodes", "names"), [(1, "n1"), (2, "n1 n2"), (3, "n1 n3"), (3, "n2 n3"), (5, "n1 n2 n4")])
 def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
     guardians = Guardians(nodes).run(BEGIN_S)
@@ -145,9 +145,9 @@ def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nod
     assert guardians.run(5.0).scores["n1"] == score
 
 
-@plain_cases(1)
-@pytest.mark.parametrize(("watchdog_ms", "isolation_ms"), [(1500, 1500), (8000, 1500), (60_000, 600), (1500, 4000)])
+@plain_cases(2)
 @pytest.mark.parametrize("stalled", ["n2 n3", "n2", "n3", ""])
+@pytest.mark.parametrize(("watchdog_ms", "isolation_ms"), [(1500, 1500), (8000, 1500), (60_000, 600), (1500, 4000)])
 def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_ms, isolation_ms, stalled):
     guardians = Guardians(3, watchdog_ms=watchdog_ms, isolation_ms=isolation_ms).run(BEGIN_S)
     guardians.stall(9.0, *stalled.split())
@@ -155,7 +155,6 @@ def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_
     assert guardians.run(4.0).scores["n1"] == (1000 if stalled == "n2 n3" else None)
 
 
-@plain_cases(1)
 @pytest.mark.parametrize("banned", ["n2", "n7"])
 @pytest.mark.parametrize("score", size([9, 10], *[[None, -1, 9, 10, 99, 100]] * 2))
 def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(banned, score):
