@@ -114,9 +114,25 @@ def _run(program: Path, backup: Path) -> int | None:
         defer_signals(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as stops,
         subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, start_new_session=True) as process,
     ):
-        while process.poll() is None:
-            if stops or time.monotonic() > deadline_s:
-                os.killpg(process.pid, signal.SIGKILL)
-                return None
+        while (status := process.poll()) is None and not stops and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
-        return process.returncode
+        if stops or status is None:
+            _kill_session(process.pid)
+        return status
+
+
+def _kill_session(session: int) -> None:
+    """Kill all processes of a session. One process group is not enough: commands such as `timeout` create their own."""
+    killed: set[int] = set()
+    while found := set(_session_members(session)) - killed:  # a member may fork just before it is killed
+        for pid in found:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+        killed |= found
+
+
+def _session_members(session: int) -> Iterator[int]:
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        with suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == session:
+                yield pid

@@ -44,7 +44,6 @@ def run_detached(work: Callable[[], int]) -> int | None:
         with suppress(OSError):
             stream.flush()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it were ignored, the child's exit code would be lost
     if pid := os.fork():
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         return code if code >= 0 else None

@@ -174,9 +174,18 @@ def test_a_failed_upload_keeps_the_backup_and_raises_the_alarm_without_its_outpu
     assert series.run()[0] == 0 and not series.trouble()
 
 
+def test_a_failed_upload_is_noticed_although_foodctl_inherits_an_ignored_sigchld(series):
+    install_uploader("exit 7")
+    before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    try:
+        assert series.run()[0] == 4 and "status 7" in series.trouble()
+    finally:
+        signal.signal(signal.SIGCHLD, before)
+
+
 def test_an_upload_that_hangs_is_killed_with_its_children(series, tmp_path, monkeypatch):
     lock = tmp_path / "held"
-    install_uploader(f"exec 9>{lock}; flock 9; sleep {HOUR_S} & wait")
+    install_uploader(f"exec 9>{lock}; flock 9; timeout {HOUR_S} sleep {HOUR_S} & wait")  # in another process group
     monkeypatch.setattr(upload, "UPLOAD_S_MAX", 0.3)
     code, made = series.run()
     assert (code, len(made)) == (4, 1) and "0.3 s" in series.trouble()
@@ -214,6 +223,23 @@ def test_an_upload_does_not_outlive_a_backup_that_is_told_to_stop(tmp_path, name
         eventually("the upload", is_uploading)
         backup.send_signal(signal.Signals[f"SIG{name}"])
     eventually("the upload's end", lambda: not is_uploading())
+
+
+def test_a_stop_signal_kills_the_children_of_an_upload_that_has_just_ended(tmp_path, monkeypatch):
+    lock, program = tmp_path / "held", tmp_path / "upload"
+    program.write_text(f"#!/bin/sh\nexec 9>{lock}; flock 9; sleep {HOUR_S} &\n")
+    program.chmod(0o755)
+
+    def wait_and_get_signal(process):
+        process.wait()
+        signal.raise_signal(signal.SIGTERM)
+        return process.returncode
+
+    monkeypatch.setattr(subprocess.Popen, "poll", wait_and_get_signal)
+    with pytest.raises(KeyboardInterrupt):
+        upload.upload(program, tmp_path)
+    monkeypatch.undo()
+    eventually("the child's end", lambda: subprocess.run(["flock", "--nonblock", lock, "true"]).returncode == 0)
 
 
 def test_a_stop_signal_kills_an_upload_after_any_step_of_its_start_or_of_the_wait(tmp_path, monkeypatch):
