@@ -24,6 +24,9 @@ STREAM_BYTES = 16 * 1024  # an open stream's tasks and objects
 # Some work covers all open streams in one iteration of the event loop: a full garbage collection, or their end when all
 # connections close. At about 30 microseconds for a stream, this maximum keeps that near a second.
 OPEN_BYTES_MAX = 512 * MIB
+# Each connection still gets a few streams from a full pool. With thousands of connections these add up, so from this
+# total on, each gets only one. That is enough to renew leases.
+CROWDED_BYTES, CROWDED_SHARE_BYTES = 576 * MIB, 2 * STREAM_BYTES - 1
 RENEWAL_BYTES, RENEWALS_MAX = 4 * 1024, 2_048  # in flight at the daemons
 # The size of a reply from the history is unknown in advance, so each query reserves an estimate.
 FETCH_BYTES_MIN, FETCHES_MAX = 2 * MIB, 32
@@ -62,9 +65,10 @@ class StreamMemory:
 
     def admit(self, client: Hashable, size: int) -> Charge:
         """Charge a new stream or watch to its connection. Raises EtcdError if there is no room."""
-        if charge := self.open.try_charge(client, size):
-            return charge
         held = self.open.bytes_by_client.get(client, 0)
+        is_allowed = self.open.bytes < CROWDED_BYTES or held + size <= CROWDED_SHARE_BYTES
+        if is_allowed and (charge := self.open.try_charge(client, size)):
+            return charge
         self._on_refusal(
             "streams",
             f"open streams and watches take {self.open.bytes // MIB} of {self.open.bytes_max // MIB} MiB,"

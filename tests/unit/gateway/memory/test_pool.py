@@ -10,6 +10,7 @@ from food.gateway.memory import streams
 from food.gateway.memory.budget import MIB
 from food.gateway.memory.pool import GUARANTEED_BYTES, Charge, Pool
 from food.gateway.memory.streams import StreamMemory
+from food.gateway.proto.errors import EtcdError
 
 
 def test_one_client_gets_half_and_every_client_gets_a_little():
@@ -76,6 +77,14 @@ async def test_results_that_are_larger_than_expected_do_not_pile_up():
 
 def test_more_memory_admits_no_more_streams_than_the_event_loop_can_handle_at_once():
     assert StreamMemory(4_096 * MIB).open.bytes_max == streams.OPEN_BYTES_MAX
+
+
+def test_a_connection_to_a_crowded_gateway_gets_one_stream_with_a_few_watches():
+    memory = StreamMemory(4_096 * MIB)
+    with memory.admit("others", streams.CROWDED_BYTES), memory.admit_stream("new", 0), memory.admit("new", 8_192):
+        with pytest.raises(EtcdError):
+            memory.admit_stream("new", 0)
+        assert memory.admit_stream("another", 0)
 
 
 @virtually
