@@ -123,6 +123,8 @@ def _run(program: Path, backup: Path) -> int | None:
 
 def _kill_session(session: int) -> None:
     """Kill all processes of a session. One process group is not enough: commands such as `timeout` create their own."""
+    with suppress(ProcessLookupError):
+        os.killpg(session, signal.SIGKILL)  # this works even if /proc shows another PID namespace
     killed: set[int] = set()
     while found := set(_session_members(session)) - killed:  # a member may fork just before it is killed
         for pid in found:

@@ -25,7 +25,7 @@ STREAM_BYTES = 16 * 1024  # an open stream's tasks and objects
 # connections close. At about 30 microseconds for a stream, this maximum keeps that near a second.
 OPEN_BYTES_MAX = 512 * MIB
 # Each connection still gets a few streams from a full pool. With thousands of connections these add up, so from this
-# total on, each gets only one. That is enough to renew leases.
+# total on, each gets only one, with a few watches.
 CROWDED_BYTES, CROWDED_SHARE_BYTES = 576 * MIB, 2 * STREAM_BYTES - 1
 RENEWAL_BYTES, RENEWALS_MAX = 4 * 1024, 2_048  # in flight at the daemons
 # The size of a reply from the history is unknown in advance, so each query reserves an estimate.

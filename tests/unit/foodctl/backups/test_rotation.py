@@ -192,6 +192,14 @@ def test_an_upload_that_hangs_is_killed_with_its_children(series, tmp_path, monk
     eventually("the child's end", lambda: subprocess.run(["flock", "--nonblock", lock, "true"]).returncode == 0)
 
 
+def test_an_upload_that_hangs_is_killed_although_proc_does_not_show_it(series, monkeypatch):
+    """/proc can belong to another PID namespace."""
+    install_uploader(f"exec sleep {HOUR_S}")
+    monkeypatch.setattr(upload, "UPLOAD_S_MAX", 0.1)
+    monkeypatch.setattr(upload, "_session_members", lambda session: [])
+    assert series.run()[0] == 4
+
+
 def test_an_unfinished_run_raises_the_alarm_only_after_the_time_for_its_upload(series):
     install_uploader("true")
     with mock.patch.object(Writer, "finish", side_effect=SystemExit(143)):
