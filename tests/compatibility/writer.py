@@ -1009,17 +1009,6 @@ def gate_report(sample):
 # --- From 0.10.0 on ---
 
 
-def poll_reply(sample):
-    """Write the frame of a poll reply with made-up values in its newest fields."""
-    from food.core.raft.messages import Epoch, Member, PollReply, Position
-    from food.daemon.net.wire import encode
-
-    epoch = Epoch(1, "store")
-    reply = PollReply("nonce+", 7, epoch, Position(epoch, 8), 3, 2, ("n1", "n2"), "backup", 100, True, 1, 4, "", None)
-    reply = reply._replace(sync_ms=200, stranded=("food-vip",))
-    (sample / "poll-reply").write_bytes(encode("cluster", Member("n2", "store"), reply))
-
-
 def witness_addresses(sample):
     """Write the file with the last addresses of a witness whose host name has resolved to 127.0.3.9."""
     from food.guardian.witness_watch import _addresses_of
@@ -1073,14 +1062,14 @@ def recorded_cib(sample):
 
 def poll_reply_with_last_run(sample):
     """Write the frame of a poll reply with made-up values in the fields that 0.11.0 has added."""
-    from food.core.raft.messages import LastRun
-    from food.daemon.net.wire import decode, encode
+    from food.core.raft.messages import Epoch, LastRun, Member, PollReply, Position
+    from food.daemon.net.wire import encode
 
-    poll_reply(sample)
-    path = sample / "poll-reply"
-    cluster, sender, reply = decode(path.read_bytes())
+    epoch = Epoch(1, "store")
+    reply = PollReply("nonce+", 7, epoch, Position(epoch, 8), 3, 2, ("n1", "n2"), "backup", 100, True, 1, 4, "", None)
     runs = {"last_run": LastRun("crashed", 1), "last_service": LastRun("stopped", 2, "requested")}
-    path.write_bytes(encode(cluster, sender, reply._replace(**runs, is_watched=True)))
+    reply = reply._replace(sync_ms=200, stranded=("food-vip",), is_watched=True, **runs)
+    (sample / "poll-reply").write_bytes(encode("cluster", Member("n2", "store"), reply))
 
 
 if __name__ == "__main__":

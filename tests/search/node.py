@@ -10,7 +10,7 @@ from simulator.disk import Disk
 from food.core import iteration
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
-from food.core.raft.messages import ACCEPTS_NEW_FIELDS, Ack, Heartbeat, Member, Message
+from food.core.raft.messages import Ack, Heartbeat, Member, Message
 from food.core.raft.ready import Save
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
@@ -110,7 +110,7 @@ class Node:
         self.is_up = False
         self.watchers.on_disconnect()
         # The daemon's nonce is random. Here it must differ between disks, because each counts its starts from 1.
-        nonce = f"disk{self.disk_count}{ACCEPTS_NEW_FIELDS}"
+        nonce = f"disk{self.disk_count}"
         self.local = ReplicaState(self.disk.recover(self.budget.history), nonce, self.environment(), self.budget)
         self.core = Replica(self.local, self.now_ms)
         self.crash_point = ""  # "before save" or "after save": the process dies there

@@ -79,16 +79,11 @@ async def test_a_transaction_of_gets_takes_one_query_for_many_keys(services, sta
     assert counts == {"gets": 3}
 
 
-@pytest.mark.parametrize(
-    ("value_bytes", "is_known", "ops"),
-    [(900, True, ["short_gets"]), (1_100, True, ["short_gets", "gets"]), (900, False, ["unknown", "gets"])],
-)
-def test_a_few_gets_beside_the_primary_take_the_short_query_if_it_can_serve_them(value_bytes, is_known, ops):
+@pytest.mark.parametrize(("value_bytes", "ops"), [(900, ["short_gets"]), (1_100, ["short_gets", "gets"])])
+def test_a_few_gets_beside_the_primary_take_the_short_query_if_it_can_serve_them(value_bytes, ops):
     async def test(services, state):
         keys, counts = await fill(state, SHORT_GETS_MAX, bytes(value_bytes)), count_queries(state)
-        services.identity.status, read = parse({"role": "primary", "self": {"version": __version__}}), state.read
-        if not is_known:
-            state.read = lambda op, *args, **more: read(op.replace("short_gets", "unknown"), *args, **more)
+        services.identity.status = parse({"role": "primary", "self": {"version": __version__}})
         assert values_of(await services.kv.txn(gets(keys))) == [[bytes(value_bytes)]] * len(keys)
         assert [*counts.elements()] == ops
 

@@ -12,7 +12,6 @@ from food.core.raft.commit_conflict import CommitConflict, contradicts_commit
 from food.core.raft.log import Log
 from food.core.raft.messages import Append, Chunk, Entry, Epoch, Kind, Position
 from food.core.raft.snapshot import SnapshotSender, unpack_header
-from food.core.state.commands import EPOCH_STARTS_VERSION
 from food.core.state.machine import State
 
 OLDER, NEWER = Epoch(1, ""), Epoch(2, "b")
@@ -39,11 +38,10 @@ def test_a_conflict_lasts_until_it_is_forgotten():
     assert not conflict.exists
 
 
-def header_of(log, index, log_version=EPOCH_STARTS_VERSION):
+def header_of(log, index, *, has_epoch_starts=True):
     """Return the first chunk of a snapshot of `log` at `index`."""
-    state = State()
-    state.raise_log_version(1, log_version)
-    sender = SnapshotSender(log.position(index), log.members, state.open_view(), log.epoch_starts(index))
+    starts = log.epoch_starts(index) if has_epoch_starts else ()
+    sender = SnapshotSender(log.position(index), log.members, State().open_view(), starts)
     return sender.chunk(log.last.epoch, 0)
 
 
@@ -101,12 +99,10 @@ def test_a_snapshot_contradicts_exactly_the_commits_that_its_log_lacked(monkeypa
     assert len(verdicts) == (4 if starts_max == 3 else 2)
 
 
-def test_an_earlier_log_version_keeps_the_header_that_the_previous_release_reads():
+def test_a_header_without_epoch_starts_is_judged_by_its_position():
     local = LocalMember(PLAIN).local
     donor = Log(entries=extended([local.log.entry(1)], 5, Random(0), "d"))
-    header = header_of(donor, 5, EPOCH_STARTS_VERSION - 1)
-    _, *numbers = msgpack.unpackb(header.data)
-    assert [*map(type, numbers)] == [int] * 6
+    header = header_of(donor, 5, has_epoch_starts=False)
     assert not contradicts_commit(local, header)
 
     local.append([put_entry(2, Epoch(99, "z"))])

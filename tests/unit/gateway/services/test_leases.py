@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from support.etcd_requests import only
 from support.virtual_time import until
-from unit.gateway.state_daemons import StateDaemons, refusal, served
+from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Services
 from food.gateway.proto.errors import NO_LEADER, EtcdError
@@ -82,24 +82,19 @@ async def test_a_grant_does_not_wait_for_its_read_or_fail_with_it(services, stat
     assert (await services.leases.grant({"TTL": 60, "ID": 7}))["ID"] == 7
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_time_to_live_without_keys_asks_for_none_unless_the_primary_is_older(is_older):
-    async def test(services, state):
-        async def record(op, *args, stale=False):
-            if op == "lease":
-                asked.append(args)
-                if is_older and len(args) > 1:
-                    raise refusal(*state.state.query(op, [*args]))
-            return await read(op, *args, stale=stale)
+@served
+async def test_a_time_to_live_without_keys_asks_for_none(services, state):
+    async def record(op, *args, stale=False):
+        if op == "lease":
+            asked.append(args)
+        return await read(op, *args, stale=stale)
 
-        await state.write("grant", 7, 60_000)
-        await state.write("txn", [], [["put", b"k", b"", 7]], [])
-        asked, read, state.read = [], state.read, record
-        found = await services.leases.time_to_live({"ID": 7, "keys": False})
-        assert (found["grantedTTL"], found["keys"]) == (60, [])
-        assert asked == [(7, WITHOUT_KEYS), *[(7,)] * is_older]
-
-    served(test)()
+    await state.write("grant", 7, 60_000)
+    await state.write("txn", [], [["put", b"k", b"", 7]], [])
+    asked, read, state.read = [], state.read, record
+    found = await services.leases.time_to_live({"ID": 7, "keys": False})
+    assert (found["grantedTTL"], found["keys"]) == (60, [])
+    assert asked == [(7, WITHOUT_KEYS)]
 
 
 @served
