@@ -51,7 +51,6 @@ from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
 from food.core.state.commands import (
-    CONFINEMENT_VERSION,
     LOG_VERSION,
 )
 from food.core.state.machine import IMPORT, Changes, State
@@ -73,9 +72,9 @@ from food.shared.wire.codec import pack
 
 # stored-formats.md lists the formats. A release refuses a newer one, which it might otherwise quarantine as damaged.
 FORMAT_SEGMENTS = 3  # earlier formats have one row per key
-FORMAT = 10  # written while the log's version allows it, because the previous release can then open the store
-FORMAT_CONFINEMENT = 11  # from CONFINEMENT_VERSION on
-FORMATS_READ = tuple(range(1, FORMAT_CONFINEMENT + 1))
+FORMAT = 11  # the previous release's newest, which is written for as long as the log's version allows it
+FORMAT_OFFSET = 2  # a log of version N needs the format N + 2
+FORMATS_READ = tuple(range(1, LOG_VERSION + FORMAT_OFFSET + 1))
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 1024 * 1024  # writing a row makes three copies of it in memory
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -369,7 +368,7 @@ class Store:
         """Return where the epochs began in the log that is compacted up to `base`, as far as that is recorded."""
         if self._db.execute("SELECT 1 FROM meta WHERE name = ?", EPOCH_STARTS).fetchone():
             starts = unpack_epoch_starts(self._get_meta(EPOCH_STARTS))
-            if leads_to(starts, base):  # after a downgrade, 0.10.0 compacts the log without updating the row
+            if leads_to(starts, base):  # 0.10.0 may have compacted the log without updating the row
                 return starts
         return (base,)
 
@@ -396,8 +395,9 @@ class Store:
 
         The previous release then refuses the store, instead of misreading its newer data.
         """
-        if version >= CONFINEMENT_VERSION and self._format < FORMAT_CONFINEMENT:
-            self._format = FORMAT_CONFINEMENT
+        needed = min(version, LOG_VERSION) + FORMAT_OFFSET  # the core refuses a newer version, and says why
+        if self._format < needed:
+            self._format = needed
             if self._db.in_transaction:  # a start only reads at first, and leaves this to `_record_start`
                 self._put_meta("format", self._format)
 
@@ -562,10 +562,8 @@ class Store:
         self._put_base(snapshot.at, snapshot.members, snapshot.epoch_starts)
 
     def _put_state(self, applied: int, metadata: StateMetadata) -> None:
-        fields = [applied, metadata.revision, f"{metadata.hash:x}"]
-        if metadata.log_version > 1:
-            self._raise_format_for_version(metadata.log_version)
-            fields += [metadata.log_version, metadata.compacted]
+        self._raise_format_for_version(metadata.log_version)
+        fields = [applied, metadata.revision, f"{metadata.hash:x}", metadata.log_version, metadata.compacted]
         self._put_meta("state", fields)
         self.flushed_index = applied
 

@@ -32,13 +32,13 @@ from food.core.raft.log import pack_version
 from food.core.raft.messages import NO_EPOCH, START, Entry, Kind, Member, Position
 from food.core.raft.promotions import ROWS_MAX, stored_history
 from food.core.raft.ready import Save
-from food.core.state.commands import CONFINEMENT_VERSION
+from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.daemon.net.wire import pack_runs
 from food.daemon.storage import watermark
 from food.daemon.storage.database import checksum
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
-from food.daemon.storage.store import ROW_ENTRIES_MAX, Store, quarantine
+from food.daemon.storage.store import FORMATS_READ, ROW_ENTRIES_MAX, Store, quarantine
 
 
 def test_a_new_store_is_blank_and_keeps_its_id(tmp_path: Path) -> None:
@@ -137,19 +137,21 @@ def format_of(store: Store) -> int:
     return found
 
 
-def test_only_a_log_version_that_the_previous_release_lacks_raises_the_format(tmp_path: Path) -> None:
+def test_only_a_log_version_that_the_previous_release_lacks_raises_the_format(tmp_path: Path, monkeypatch) -> None:
     """That release then refuses the store. It could not read the data, and would quarantine it as damaged."""
-    known, new = (pack_version(version) for version in (CONFINEMENT_VERSION - 1, CONFINEMENT_VERSION))
+    known, new = (pack_version(version) for version in (LOG_VERSION - 1, LOG_VERSION))
+    *_, known_format, new_format = FORMATS_READ
+    monkeypatch.setattr("food.daemon.storage.store.FORMAT", known_format)
     with closing(Store(tmp_path, "n1")) as store:
         store.save(Save(entries=[bootstrap_entry(), Entry(2, ONE, Kind.VERSION, known)], promise=ONE, commit=2))
-        assert format_of(store) == 10
+        assert format_of(store) == known_format
         store.save(Save(entries=[Entry(3, ONE, Kind.VERSION, new), *put_entries(4, 1)], commit=2))
-        assert format_of(store) == 11
+        assert format_of(store) == new_format
     with closing(Store(tmp_path, "n1")) as store:
-        assert format_of(store) == 11
+        assert format_of(store) == new_format
         store.save(Save(truncate_from=3, entries=put_entries(3, 1, TWO), promise=TWO, commit=3))
     with closing(Store(tmp_path, "n1")) as store:
-        assert format_of(store) == 10, "that entry is gone, so the previous release can read the store again"
+        assert format_of(store) == known_format, "that entry is gone, so the previous release can read the store again"
 
 
 def convert_back(store: Store, state: State, number: int) -> None:
