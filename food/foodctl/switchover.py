@@ -12,14 +12,13 @@ from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.cluster.observer import Observer, end_probation, has_probation
 from food.foodctl.cluster.view import ClusterView, describe_interim
+from food.foodctl.cluster.wait import wait_for
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
-from food.foodctl.messages import warn
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
 from food.foodctl.promoted_role import CatchingUp, NotAnswering, choose_target, move, read_clone
 
-CHECK_EVERY_S = 0.5  # while the target is catching up
 LATE_REPLY_S_MAX = 5.0  # a target that is catching up on a slow disk may be silent for this long
 
 
@@ -29,37 +28,36 @@ def do_switchover(options: argparse.Namespace) -> int:
     deadline = time.monotonic() + wait_s
     options.id, options.timeout = resource.id, None
     with make_client(options) as client:
-        view, target, has_waited = _wait_for_target(Observer(client, facts, resource), options.node, deadline)
+        view, target = _wait_for_target(Observer(client, facts, resource), options.node, wait_s)
         source = view.food.primary
         if target != source:
-            left_s = math.ceil(max(deadline - time.monotonic(), 1)) if has_waited else wait_s
+            left_s = min(wait_s, math.ceil(max(deadline - time.monotonic(), 1)))
             move(client, view.facts, resource, Purpose.SWITCHOVER, source, target, left_s)
     text = f"{source} is the primary already" if target == source else f"{target} is the primary, in place of {source}"
     print_result(options, text, {"primary": target, "former": source})
     return 0
 
 
-def _wait_for_target(observer: Observer, named: str | None, deadline: float) -> tuple[ClusterView, str, bool]:
-    """Return the cluster's state, the node to promote, and whether that node first had to catch up."""
-    has_waited = False
+def _wait_for_target(observer: Observer, named: str | None, wait_s: float) -> tuple[ClusterView, str]:
+    """Return the cluster's state and the node to promote, once that node has caught up."""
     reply_due_at = -math.inf
-    while True:
+
+    def attempt() -> tuple[ClusterView, str] | str:
+        nonlocal reply_due_at
         try:
             view = observer.read()
             if delete_leftovers(view.facts.cib, view.resource):
                 view = observer.read()
-            return view, _choose_node(observer.client, view, named), has_waited
-        except NotAnswering:
-            if time.monotonic() >= min(reply_due_at, deadline):
+            return view, _choose_node(observer.client, view, named)
+        except NotAnswering as error:
+            if time.monotonic() >= reply_due_at:
                 raise
+            return str(error)
         except CatchingUp as error:
             reply_due_at = time.monotonic() + LATE_REPLY_S_MAX
-            if time.monotonic() >= deadline:
-                raise Refused(f"nothing was moved within the timeout: {error}") from None
-            if not has_waited:
-                warn(f"waiting for up to {deadline - time.monotonic():.0f} s until {named or 'a member'} has caught up")
-        has_waited = True
-        time.sleep(CHECK_EVERY_S)
+            return str(error)
+
+    return wait_for(attempt, wait_s, " (--timeout), and moved nothing", quiet_s=0)
 
 
 def _choose_node(client: Client, view: ClusterView, named: str | None) -> str:

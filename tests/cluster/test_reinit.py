@@ -13,7 +13,7 @@ from support.marks import only_long
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
-from food.foodctl.cluster.observer import REPORT_EVERY_S
+from food.foodctl.cluster.wait import REPORT_EVERY_S
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.reinit.command import BAN_S, READY_S
 
@@ -179,7 +179,7 @@ def test_it_waits_for_a_resource_that_stops_more_slowly_than_the_ban_lasts(pair)
     old = store_of(pair, backup)
     assert "restart slow" in pair.foodctl("reinit", backup, node=backup, code=REFUSED).err
     result = pair.foodctl("--timeout=240", "reinit", backup, "--yes", node=backup, code=0, timeout_s=300)
-    assert result.err.count("waiting: Pacemaker has not stopped food") > READY_S / REPORT_EVERY_S
+    assert result.err.count("s more: Pacemaker has not stopped food") > READY_S / REPORT_EVERY_S
     assert store_of(pair, backup) != old
     for node in pair.hosts:
         pair.sh(node, "sed -i /sleep/d /usr/lib/ocf/resource.d/test/Slow")

@@ -52,7 +52,7 @@ def test_setup_names_the_ports_that_a_firewall_blocks_at_the_first_start(pair):
         done = run(pair, "setup", "--yes", "witness=", code=OUTCOME_UNKNOWN)
         error = done.json()["error"]
         assert re.search(pattern_of(Code.PORTS_UNREACHABLE, nodes="n2", ports="TCP ports 9999 to 10001"), error)
-        assert "bootstrap" not in error and "after 300 s" not in error and "waiting: " in done.err
+        assert "bootstrap" not in error and "after 300 s" not in error and "waiting for up to " in done.err
         assert str(Code.PORTS_UNREACHABLE) in run(pair, "check", code=2).json()["causes"]
         for command in ("status", "doctor", "switchover", "restart --timeout=1"):
             done = pair.foodctl(*command.split(), node="n1", timeout_s=WAIT_S)

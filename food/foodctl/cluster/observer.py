@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
@@ -14,7 +13,7 @@ from food.client.retry import Request
 from food.client.status import Status
 from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
-from food.foodctl.messages import warn
+from food.foodctl.cluster.wait import wait_for
 from food.foodctl.pacemaker.temporary_constraints import command_in_progress, delete_leftovers
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib, Resource
@@ -22,8 +21,7 @@ from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.facts.queries import read_cib
 
 DC_TIMEOUT_S = 5.0  # a DC that has just died never replies
-CHECK_EVERY_S = 0.3
-REPORT_EVERY_S = 10.0  # how often a wait prints its reason
+PACEMAKER_ERRORS = (Unavailable, ParseError)  # its tools fail while it elects a DC
 
 
 def is_idle(cib: Cib) -> bool:
@@ -46,23 +44,9 @@ def end_probation(client: Client, status: Status) -> None:
             client._run(Request("m", "readmit", ()))
 
 
-def wait_until(why_wait: Callable[[], str], wait_s: float, hint: str = "") -> None:
-    """Call `why_wait` until it returns "". Raise Refused with `hint` and its last reason when the time is up."""
-    began = reported = time.monotonic()
-    while True:
-        now = time.monotonic()  # before the reading, so that the last one is of the state after the whole wait
-        try:
-            why = why_wait()
-        except (Unavailable, ParseError) as error:  # Pacemaker's tools fail while it elects a DC
-            why = str(error)
-        if not why:
-            return
-        if now - began > wait_s:
-            raise Refused(f"gave up waiting after {wait_s:g} s{hint}: {why}")
-        if now - reported > REPORT_EVERY_S:
-            reported = now
-            warn(f"waiting: {why}")
-        time.sleep(CHECK_EVERY_S)
+def wait_until(why_wait: Callable[[], str], wait_s: float) -> None:
+    """Call `why_wait`, which may read from Pacemaker, until it returns "". Raise TimedOut when the time is up."""
+    wait_for(lambda: why_wait() or None, wait_s, transient=PACEMAKER_ERRORS)
 
 
 class Observer:
@@ -97,15 +81,12 @@ class Observer:
         hint: str = " (--timeout)",
     ) -> ClusterView:
         """Return the first view for which `why_wait` returns "". Raise Refused with its reason when the time is up."""
-        view: ClusterView
 
-        def read_and_judge() -> str:
-            nonlocal view
+        def read_and_judge() -> ClusterView | str:
             view = self.read(asks_dc=asks_dc)
-            return why_wait(view)
+            return why_wait(view) or view
 
-        wait_until(read_and_judge, wait_s, hint)
-        return view
+        return wait_for(read_and_judge, wait_s, hint, transient=PACEMAKER_ERRORS)
 
     def why_not_ready(self, view: ClusterView, nodes: Collection[str] = ()) -> str:
         """Return why no node may be stopped now, or "" if one may. Raise Refused if waiting would not help.

@@ -218,7 +218,7 @@ class Reinit:
         if local.has_lost_member or self._directory.is_joining(local.own.store):
             self._directory.begin_joining(local.own.store)
             with make_local_client() as client:  # only root on a node may change the members, if there are users
-                members.change(client, "replace", self._node, False, self._catch_up_s, warn)
+                members.change(client, "replace", self._node, False, self._catch_up_s)
             local = self._wait_until_back()
             self._directory.end_joining()
         return local
