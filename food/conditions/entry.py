@@ -47,8 +47,9 @@ class Kind(StrEnum):
 class Trait(Flag):
     """What a condition means for foodctl's commands. They test a trait, and keep no lists of codes.
 
-    Without a trait, a condition makes `check` and the doctor warn, and `setup` and `restart` fail if it is new. A
-    failover blocker also keeps `setup`, `restart` and `drill` from going on.
+    Without a trait, a condition makes `check` and the doctor warn, and `setup` and `restart` fail if a node gains
+    it. An upgrade needs no trait to excuse a new code (food/foodctl/cluster/baseline.py). A failover blocker also keeps
+    `setup`, `restart` and `drill` from going on.
     """
 
     NONE = 0
@@ -73,13 +74,13 @@ class Trait(Flag):
     # `setup` that leaves the witness alone.
     WITNESS_OUTAGE = auto()
 
-    # It neither stops `restart`, which needs no fencing, nor counts as new after a change: an upgraded node may only
-    # have begun to report it. As a blocker, it still stops `setup` and `drill`.
+    # It neither stops `restart`, which needs no fencing, nor counts as new after a change: it takes a while to show,
+    # and may move with the primary role. As a blocker, it still stops `setup` and `drill`.
     FENCING_FAULT = auto()
 
     # food still works, though a disk or link is slow, a shared limit is near, or another resource could not follow the
     # primary. That stops no restart, upgrade or setup, and does not count as new after a change: it takes a while to
-    # show, and an upgraded node may only have begun to report it.
+    # show.
     ADVISORY = auto()
 
     # The doctor finds the cause in the CIB. It ignores the nodes' report, which outlasts a remedy by some seconds.

@@ -11,7 +11,8 @@ from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.cluster.observer import Observer, end_probation, has_probation
-from food.foodctl.cluster.view import ClusterView, describe_interim
+from food.foodctl.cluster.stop import describe_interim
+from food.foodctl.cluster.view import ClusterView
 from food.foodctl.cluster.wait import wait_for
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined

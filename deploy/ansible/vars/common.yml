@@ -2,8 +2,6 @@
 # Constants of both playbooks. ../../handbook/guides/ansible.md lists the variables that you can set.
 food_bundle_copy: /var/cache/food-bundle.run
 food_timeout: "{{ food_timeout_s | default(300) | int }}"
-# The failover blockers that `foodctl restart` tolerates.
-food_witness_outages: [witness_unreachable, witness_record_lost, witness_record_ahead, witness_differs, witness_on_member, witness_copied]
 # sudo's PATH lacks /usr/local/bin on RHEL.
 food_environment:
   PATH: /usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin

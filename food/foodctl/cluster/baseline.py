@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Trait
+from food.conditions.previous import PREVIOUS_CODES
 from food.foodctl.facts import causes
 from food.pacemaker import instances
 from food.pacemaker.cib import Cib, Resource
@@ -29,13 +30,14 @@ class Baseline:
 
     def __init__(self, cib: Cib, food: FoodResource | None) -> None:
         self._cib = cib
-        self._answered = {*food.versions} if food else set()
+        self._versions = food.versions if food else {}  # of the nodes that answered
         self._conditions = {_identity(node, condition) for node, condition in (food.conditions if food else ())}
 
     def regressions(self, cib: Cib, food: FoodResource) -> list[str]:
         """Describe each condition that a node has gained, and each other resource that has lost an instance."""
-        known = ((node, condition) for node, condition in food.conditions if node in self._answered)
-        relevant = ((node, one) for node, one in known if not one.code.has(Trait.FENCING_FAULT | Trait.ADVISORY))
+        is_upgrade = len({*self._versions.values(), *food.versions.values()}) > 1
+        known = ((node, condition) for node, condition in food.conditions if node in self._versions)
+        relevant = ((node, one) for node, one in known if not _is_excused(one.code, is_upgrade))
         gained = (f"{node}: {one}" for node, one in relevant if _identity(node, one) not in self._conditions)
         return [*gained, *self._lost_instances(cib, food.resource)]
 
@@ -50,6 +52,18 @@ class Baseline:
                 yield f"{resource.id} runs on {now.total()} nodes instead of {before.total()}{reason}: see crm_mon -1rf"
             elif now[Instance.PROMOTED] < before[Instance.PROMOTED]:
                 yield f"{resource.id} is no longer promoted: see crm_mon -1rf"
+
+
+def _is_excused(code: Code, is_upgrade: bool) -> bool:
+    """Return whether a condition that appears during a change may well be older than the change.
+
+    An upgraded node begins to report what its former release had no code for. It may do so only in a later run, for
+    example when it becomes the primary, so that holds for as long as the versions are mixed. If the node is newer than
+    this foodctl, such a code arrives as UNSPECIFIED.
+    """
+    if code.has(Trait.FENCING_FAULT | Trait.ADVISORY):
+        return True
+    return is_upgrade and (code is Code.UNSPECIFIED or str(code) not in PREVIOUS_CODES)
 
 
 def _identity(node: str, condition: Condition) -> tuple[str, Code]:

@@ -9,19 +9,14 @@ from functools import cached_property
 from food.client.errors import Refused
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import HARMLESS_FOR_A_STOP
+from food.foodctl.cluster.stop import stop_obstacles
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
-from food.foodctl.health.status_text import describe_failover_blockers
 from food.pacemaker import instances
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts.model import Facts, FoodResource
 from food.pacemaker.instances import Instance
-
-
-def describe_interim(node: str) -> str:
-    return f"{node} is only the interim primary, and crm_mon -A1 shows what Pacemaker waits for"
 
 
 @dataclass(frozen=True)
@@ -77,13 +72,9 @@ class ClusterView:
         if primary is None:
             yield f"there is no primary: {joined(causes.of_outage(self.facts, self.food)) or 'foodctl status says why'}"
             return
-        if primary.interim:
-            yield describe_interim(primary.node or "?")
-        yield from filter(None, [primary.writes_wait, *(self._node_obstacle(node) for node in nodes)])
-        for member in primary.stores:
-            if member.away or (member.voting and not member.in_sync):
-                yield f"{member.node} is not in sync ({member.state})"
-        yield from describe_failover_blockers(primary, ignored=HARMLESS_FOR_A_STOP)
+        if not (primary.interim or primary.writes_wait):  # those two matter more than why a node is missing
+            yield from filter(None, map(self._node_obstacle, nodes))
+        yield from stop_obstacles(self.status)
         yield from map(str, causes.unfenced(self.facts))
         if not self.is_idle or causes.promoted_nodes(self.facts, self.resource) != [primary.node]:
             yield "Pacemaker is busy: see crm_mon -A1"
@@ -95,9 +86,7 @@ class ClusterView:
             return str(causes.ports_unreachable(self.food, [node]))
         if self.attribute(node, "store") != self.process(node) or not self.attribute(node, "state"):
             return f"Pacemaker lacks the node attributes of food on {node}"
-        # For a moment, the primary's word may still be about the node's previous process.
-        own = next((member for member in self.daemons[node].stores if member.store == self.daemons[node].store), None)
-        return f"{node} is not in sync ({own.state})" if own and own.voting and not own.in_sync else ""
+        return ""
 
     def is_started(self, node: str) -> bool:
         return instances.instance(self.facts.cib, self.resource, node) is not Instance.STOPPED

@@ -53,5 +53,4 @@ def test_setup_waits_for_the_end_of_a_takeover_that_began_before_it(monkeypatch,
     monkeypatch.setattr(readiness.queries, "read_cluster", lambda: facts)
     monkeypatch.setattr(readiness.Readiness, "_is_pacemaker_busy", lambda _: False)
     reading = readiness.Readiness(food, Baseline(facts.cib, food))._read()
-    assert reading.health and not reading.faults
-    assert ["n2 is only the interim primary" in text for text in reading.pending] == ([True] if interim else [])
+    assert not reading.reasons and bool(reading.health) == (not interim)
