@@ -11,14 +11,14 @@ from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.cluster.observer import Observer, end_probation, has_probation
-from food.foodctl.cluster.stop import describe_interim
 from food.foodctl.cluster.view import ClusterView
-from food.foodctl.cluster.wait import wait_for
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
+from food.foodctl.health.stop import describe_interim
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
 from food.foodctl.promoted_role import CatchingUp, NotAnswering, choose_target, move, read_clone
+from food.foodctl.wait import wait_for
 
 LATE_REPLY_S_MAX = 5.0  # a target that is catching up on a slow disk may be silent for this long
 

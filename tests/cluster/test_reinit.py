@@ -13,9 +13,9 @@ from support.marks import only_long
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
-from food.foodctl.cluster.wait import REPORT_EVERY_S
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.reinit.command import BAN_S, READY_S
+from food.foodctl.wait import REPORT_EVERY_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -285,7 +285,7 @@ def _stopped(node: Node, point: Point, at: int) -> Provoked:
 
 
 def _change(client: Client, op: str, node: Node) -> None:
-    with mock.patch("food.foodctl.cluster.wait.CHECK_EVERY_S", LOOK_S):
+    with mock.patch("food.foodctl.wait.CHECK_EVERY_S", LOOK_S):
         change(client, op, node.name, op != "replace", HANG_TIMEOUT_S)
 
 

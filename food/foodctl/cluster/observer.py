@@ -13,8 +13,8 @@ from food.client.retry import Request
 from food.client.status import Status
 from food.conditions.catalog import Code
 from food.foodctl.cluster.view import ClusterView
-from food.foodctl.cluster.wait import wait_for
 from food.foodctl.pacemaker.temporary_constraints import command_in_progress, delete_leftovers
+from food.foodctl.wait import wait_for
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib, Resource
 from food.pacemaker.facts.model import Facts, food_resources

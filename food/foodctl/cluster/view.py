@@ -9,10 +9,10 @@ from functools import cached_property
 from food.client.errors import Refused
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.foodctl.cluster.stop import stop_obstacles
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
+from food.foodctl.health.stop import stop_obstacles
 from food.pacemaker import instances
 from food.pacemaker.cib import Resource
 from food.pacemaker.facts.model import Facts, FoodResource

@@ -8,10 +8,10 @@ from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import HARMLESS_FOR_A_STOP, Trait
-from food.foodctl.cluster.stop import describe_interim
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts import causes
 from food.foodctl.facts.causes import joined
+from food.foodctl.health.stop import describe_interim
 from food.foodctl.members import MembershipView
 from food.pacemaker import instances
 from food.pacemaker.instances import Instance

@@ -41,7 +41,7 @@ def wait(monkeypatch):
         monkeypatch.setattr(cli, "run", crm_simulate)
         monkeypatch.setattr(queries, "read_cluster", lambda: Facts(cib, {"nodelist.node.0.name": "n1"}, (), 0, ""))
         monkeypatch.setattr(readiness, "probe", lambda *_, **__: health)
-        monkeypatch.setattr("food.foodctl.cluster.wait.CHECK_EVERY_S", 0)
+        monkeypatch.setattr("food.foodctl.wait.CHECK_EVERY_S", 0)
         food = FoodResource(food_resources(cib)[0], {})
         return readiness.Readiness(food, Baseline(cib, None), **wanted).wait(timeout_s)
 
