@@ -187,10 +187,10 @@ def test_an_operators_command_waits(name):
     sim, primary, backup, _ = drivers()
     primary.write(b"new")
     arguments = {
-        "change_members": (MembershipChange(9, "remove", backup.local.member, False), sim.now),
+        "change_members": (MembershipChange(9, "remove", backup.local.member, False),),
         "bootstrap_cluster": (["n1"],),
-    }.get(name, (sim.now,))
-    getattr(primary.replica, name)("command", *arguments)
+    }.get(name, ())
+    getattr(primary.replica, name)("command", *arguments, sim.now)
     primary.end_save()
     assert sim.result("command") is None
     primary.next_iteration()
