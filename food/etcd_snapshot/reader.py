@@ -74,6 +74,7 @@ class Snapshot:
     roles: dict[bytes, list[Permission]]
     created_s: int | None  # Unix time; set if food wrote this snapshot, or one from which its etcd was restored
     table: bytes  # food's users and roles at that time, packed; or empty
+    cluster: str  # the ID of that food cluster; or empty
     _file: _File = field(repr=False)
     _index: dict[bytes, bytes] = field(repr=False)  # an _ENTRY for each key
 
@@ -157,13 +158,15 @@ def _read(file: _File, progress: Progress) -> Snapshot:
         raise CorruptFile("the snapshot's authEnabled record is neither true nor false")
     users = {name: user_of(found) for name, found in _auth_records(bolt.take(records.USERS), "users", file.name)}
     roles = {name: role_of(found) for name, found in _auth_records(bolt.take(records.ROLES), "roles", file.name)}
-    own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
+    own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in records.FOOD_RECORDS}
     created_s = int.from_bytes(own[records.MADE][:8]) if records.MADE in own else None
     if file.stamp_now() != file.stamp:
         raise CorruptFile(CHANGED)
     # Compaction removes a deletion even if it is the last change. Then only the compaction marks hold the revision.
     revision, auth = max(1, revision, *marks), (enabled == [b"\1"], users, roles)
-    return Snapshot(revision, digest, has_hash, leases, *auth, created_s, own.get(records.TABLE, b""), file, index)
+    table = own.get(records.TABLE, b"")
+    cluster = own.get(records.CLUSTER, b"").decode(errors="replace")
+    return Snapshot(revision, digest, has_hash, leases, *auth, created_s, table, cluster, file, index)
 
 
 def _has_hash(size: int, meta: Meta) -> bool:

@@ -9,7 +9,8 @@ from food.etcd_snapshot.pages import CorruptFile
 KEYS, LEASES, META_BUCKET, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
 COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # keys in META_BUCKET
 AUTH_ENABLED, AUTH_REVISION = b"authEnabled", b"authRevision"  # in AUTH
-FOOD, MADE, TABLE = b"food", b"made", b"users"  # a bucket that etcd keeps and ignores, and its records
+FOOD = b"food"  # a bucket that etcd keeps and ignores
+MADE, TABLE, CLUSTER = FOOD_RECORDS = b"made", b"users", b"cluster"
 REVISION_KEY = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
 TOMBSTONE = b"t"  # the suffix of a revision key that marks a deletion
 LEASE_NUMBER = Struct(">q")  # a record's key in LEASES

@@ -32,12 +32,15 @@ class Writer:
     Methods raise NoSpace (spool.py) if the temporary file cannot be written.
     """
 
-    def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
+    def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = (), cluster: str = ""):
         """Start a snapshot of the data at `revision`. The snapshot's own revision is `revision + 1`.
 
-        `leases` maps IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format.
+        `leases` maps IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format. `cluster`
+        is the ID of the food cluster that has the data.
         """
         self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets
+        if cluster:
+            self._small[records.FOOD][records.CLUSTER] = cluster.encode()
         if users:
             self._small[records.FOOD][records.TABLE] = msgpack.packb(users)
             self._small |= dict(auth.buckets(auth.for_etcd(users)))
@@ -102,6 +105,7 @@ def writer_from_export(
     leases: Iterable[Sequence[int]],
     chunks: Iterable[Iterable[Any]],
     users: Sequence[Any] = (),
+    cluster: str = "",
 ) -> Writer:
     """Return a snapshot Writer filled from an export (all of food's keys at `revision`). The caller must close it.
 
@@ -110,7 +114,7 @@ def writer_from_export(
     """
     with ExitStack() as stack:
         seconds = {number: -(-ms // 1000) for number, ms in leases}
-        writer = stack.enter_context(closing(Writer(revision, seconds, users)))
+        writer = stack.enter_context(closing(Writer(revision, seconds, users, cluster)))
         for rows in chunks:
             writer.add(rows)
         assert writer.keys == keys, f"the export had {writer.keys} keys, but had announced {keys}"

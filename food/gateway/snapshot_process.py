@@ -72,7 +72,9 @@ def _export(client: Client, tries: int = TRIES_MAX) -> Writer:
     try:
         export, users = client.export_with_users(whole=True)
         table = () if users.is_initial else users.for_loading()
-        return writer_from_export(export.revision, export.keys, export.leases, export.pieces, table)
+        primary = client.status().primary
+        cluster = (primary and primary.cluster) or ""
+        return writer_from_export(export.revision, export.keys, export.leases, export.pieces, table, cluster)
     except Refused as error:
         if tries == 1 or error.reason == Reason.IMPORTING:  # a restore would outlast the retries
             raise

@@ -17,7 +17,7 @@ from food.client.client import Client
 from food.client.errors import FoodError
 from food.client.users import Users
 from food.etcd_snapshot.writer import Writer, writer_from_export
-from food.foodctl.backups.save import atomic_create, open_export, retry_export
+from food.foodctl.backups.save import atomic_create, cluster_id, open_export, retry_export
 from food.foodctl.disk_space import guarded_stdout
 from food.foodctl.interface import STANDARD_STREAM, make_client, print_result
 from food.foodctl.messages import warn
@@ -64,7 +64,7 @@ def _fetch(client: Client, options: argparse.Namespace) -> tuple[Writer, Users]:
     with open_export(client, options.stale) as (export, users), Progress("fetched", export.keys) as done:
         table = () if users.is_initial or options.no_users else users.for_loading()
         chunks = _with_progress(export.pieces, done)
-        return writer_from_export(export.revision, export.keys, export.leases, chunks, table), users
+        return writer_from_export(export.revision, export.keys, export.leases, chunks, table, cluster_id(client)), users
 
 
 def _with_progress(chunks: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:

@@ -1,14 +1,11 @@
 """Read and write food's backup format.
 
-The file has one JSON object per line: a header, then each key as `foodctl list --output json` shows it, and finally a
-checksum of all preceding lines. The checksum covers the lines as foodctl writes them, in UTF-8 with LF. A file
-therefore stays valid if an editor or a transfer changes its line endings, Unicode encoding or blank lines.
+The file has one JSON object per line: a header, the users and roles, the leases, then each key with all its fields, and
+finally a checksum of all preceding lines. The checksum covers the lines as foodctl writes them, in UTF-8 with LF. A
+file therefore stays valid if an editor or a transfer changes its line endings, Unicode encoding or blank lines.
 
-A file has the oldest format that can hold its contents, so that older releases can read it:
-- KIND has only keys.
-- KIND_WITH_USERS has the users and roles on the second line.
-- KIND_WITH_LEASES has that line too, and the leases on the third. A key with a lease also has the fields `created`,
-  `version` and `lease`.
+Earlier releases wrote three other formats (stored-formats.md). In those, only a key with a lease has the fields
+`created` and `version`. Any other key is read as created at its revision, which keeps the one order that the file has.
 
 Files are written and read in chunks, so they may have any size.
 """
@@ -19,7 +16,7 @@ import base64
 import codecs
 import json
 import re
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
@@ -33,30 +30,21 @@ from food.client.users import NO_USERS, Users, parse_users
 from food.shared.files.text_file import format_size
 from food.shared.plurals import pluralize
 from food.shared.wire.codec import pack, unpack
+from food.shared.wire.queries import ROW_KEY, ROW_VALUE
 
-KIND, KIND_WITH_USERS, KIND_WITH_LEASES = "food backup 1", "food backup 2", "food backup 3"
-KINDS = KIND, KIND_WITH_USERS, KIND_WITH_LEASES
+KIND = "food backup 4"
+KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES = "food backup 1", "food backup 2"  # the first lacks the leases, too
+KINDS = KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES, "food backup 3", KIND
 USERS_BYTES_MAX = 1024 * 1024  # twice the servers' limit
 FIRST_LINE_BYTES_MAX = 1_000
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
 READ_BYTES = 64 * 1024
-LINE = b'{"key": "%b", "value": "%b", "revision": %d}\n'
+LINE = b'{"key": "%b", "value": "%b", "revision": %d, "created": %d, "version": %d}\n'
 PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not escape
 BLANKS = b" \t"
 
 Pair = tuple[bytes, bytes]  # a key and its value
-
-
-class Leased(NamedTuple):
-    """The fields that a key with a lease keeps in a restore."""
-
-    revision: int
-    created: int
-    version: int
-    lease: int
-
-
-SavedKey = tuple[bytes, bytes, Leased | None]  # a key, its value, and None if it has no lease
+SavedKey = tuple[bytes, bytes, int, int, int, int]  # key, value, revision, created, version and lease
 
 
 class InvalidBackup(FoodError):
@@ -69,11 +57,19 @@ class BackupHeader(NamedTuple):
     revision: int
     keys: int
     made: str
+    cluster: str = ""  # the ID of the cluster that had the keys, if it is known
 
     @property
     def created_s(self) -> float:
         """The backup's creation time, as a Unix timestamp."""
         return datetime.fromisoformat(self.made).timestamp()
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the fields have their types and ranges. Raises ValueError if `made` is no time."""
+        if [*map(type, self)] != [int, int, str, str]:
+            return False
+        return min(self.revision, self.keys) >= 0 and datetime.fromisoformat(self.made).tzinfo is not None
 
 
 def json_field(name: str, data: bytes) -> dict[str, str]:
@@ -101,14 +97,9 @@ class Writer:
         # Escape non-ASCII text only for a terminal, which would interpret control characters. In a file, grep must find
         # every key.
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
-        kind = KIND if users.is_initial else KIND_WITH_USERS
-        if leases:
-            kind = KIND_WITH_LEASES
-        self._write(_line({"kind": kind, **header._asdict()}))
-        if kind != KIND:
-            self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
-        if leases:
-            self._write(_line({"leases": sorted(leases)}))
+        self._write(_line({"kind": KIND, **header._asdict()}))
+        self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
+        self._write(_line({"leases": sorted(leases)}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
         """Write (key, value, revision, created, version, lease) rows to the backup, one JSON object per line.
@@ -117,9 +108,9 @@ class Writer:
         """
         if not rows:
             return
-        keys, values, revisions, _, _, leases = zip(*rows, strict=True)
+        keys, values, revisions, created, versions, leases = zip(*rows, strict=True)
         if not any(leases) and (plain_keys := _escaped(keys)) and (plain_values := _escaped(values)):
-            parts = chain.from_iterable(zip(plain_keys, plain_values, revisions, strict=True))
+            parts = chain.from_iterable(zip(plain_keys, plain_values, revisions, created, versions, strict=True))
             self._write(LINE * len(rows) % tuple(parts))
         else:
             self._write("".join(starmap(self._format_row, rows)).encode())
@@ -129,8 +120,10 @@ class Writer:
         self._file.flush()
 
     def _format_row(self, key: bytes, value: bytes, revision: int, created: int, version: int, lease: int) -> str:
-        leased = f', "created": {created}, "version": {version}, "lease": {lease}' if lease else ""
-        return f'{{{self._field("key", key)}, {self._field("value", value)}, "revision": {revision}{leased}}}\n'
+        numbers = f'"revision": {revision}, "created": {created}, "version": {version}'
+        if lease:
+            numbers += f', "lease": {lease}'
+        return f'{{{self._field("key", key)}, {self._field("value", value)}, {numbers}}}\n'
 
     def _field(self, name: str, data: bytes) -> str:
         """Format a key or value as a JSON member: `"name": "text"` if it is UTF-8, else `"name_base64": "..."`."""
@@ -166,32 +159,38 @@ def _last_line(checksum: str) -> bytes:
     return _line({"checksum": checksum})
 
 
-def _leased(row: dict[str, Any], leases: Container[int]) -> Leased:
-    """Return the fields of a parsed line that has a lease. Raise ValueError or KeyError if they are invalid."""
-    fields = Leased(row["revision"], row["created"], row["version"], row["lease"])
-    if {*map(type, fields)} != {int} or fields.lease not in leases:
-        raise ValueError(fields)
-    return fields
+def _saved_keys(rows: list[dict[str, Any]], leases: Mapping[int, int]) -> list[SavedKey]:
+    """Convert parsed lines to keys. Raise ValueError, LookupError, TypeError or AttributeError if one is invalid."""
+    try:
+        keys, values = [row["key"].encode() for row in rows], [row["value"].encode() for row in rows]
+    except KeyError:
+        keys, values = [_data(row, "key") for row in rows], [_data(row, "value") for row in rows]
+    revisions = [row["revision"] for row in rows]
+    created = [row.get("created", row["revision"]) for row in rows]
+    versions = [row.get("version", 1) for row in rows]
+    lease_ids = [row.get("lease", 0) for row in rows]
+    if {*map(type, chain(revisions, created, versions, lease_ids))} != {int}:
+        raise ValueError("a number has another type")
+    if not {*lease_ids} - {0} <= leases.keys():
+        raise ValueError("a lease is not listed")
+    return [*zip(keys, values, revisions, created, versions, lease_ids, strict=True)]
 
 
-def _plain_keys(lines: list[bytes], leases: Container[int]) -> list[SavedKey] | None:
+def _is_within_limits(keys: list[SavedKey]) -> bool:
+    return all(0 < len(row[ROW_KEY]) <= KEY_BYTES_MAX and len(row[ROW_VALUE]) <= VALUE_BYTES_MAX for row in keys)
+
+
+def _plain_keys(lines: list[bytes], leases: Mapping[int, int]) -> list[SavedKey] | None:
     """Parse the lines of a backup's keys in one JSON call, which is three times as fast as one by one.
 
     Return None if any line is blank, malformed or over a size limit. The caller then parses each line separately.
     """
     try:
         rows = json.loads(b"".join([b"[", b"\n,".join(lines), b"]"]).decode())  # a string cannot span a newline
-        if len(rows) != len(lines):
-            return None
-        try:
-            keys, values = [row["key"].encode() for row in rows], [row["value"].encode() for row in rows]
-        except KeyError:
-            keys, values = [_data(row, "key") for row in rows], [_data(row, "value") for row in rows]
-        leased = [_leased(row, leases) if "lease" in row else None for row in rows]
+        keys = _saved_keys(rows, leases)
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None
-    fit = all(keys) and max(map(len, keys)) <= KEY_BYTES_MAX and max(map(len, values)) <= VALUE_BYTES_MAX
-    return [*zip(keys, values, leased, strict=True)] if fit else None
+    return keys if len(keys) == len(lines) and _is_within_limits(keys) else None
 
 
 class Reader:
@@ -210,8 +209,9 @@ class Reader:
         self._unread: Iterator[bytes] = iter(())  # lines of the last chunk
         kind, self.header = self._parse_header(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
-        self.users = NO_USERS if kind == KIND else self._users(self._next())
-        self.leases = self._leases(self._next()) if kind == KIND_WITH_LEASES else {}  # each one's TTL in ms, by ID
+        self.users = NO_USERS if kind == KIND_WITHOUT_USERS else self._users(self._next())
+        has_leases = kind not in (KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES)
+        self.leases = self._leases(self._next()) if has_leases else {}  # each one's TTL in ms, by ID
 
     @property
     def digest(self) -> str:
@@ -241,25 +241,23 @@ class Reader:
             if not line:
                 continue
             try:
-                row = json.loads(line.decode())
-                key, value = pair = _data(row, "key"), _data(row, "value")
-                leased = _leased(row, self.leases) if "lease" in row else None
+                [saved] = _saved_keys([json.loads(line.decode())], self.leases)
             except UnicodeDecodeError:
                 raise self._damaged(
                     f"line {number:,} is not UTF-8: was the backup file converted to another encoding?"
                 ) from None
             except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
                 raise self._damaged(f"line {number:,} of the backup is not a key with its value") from None
-            if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
-                error = check(Request("w", "put", pair))
+            if not _is_within_limits([saved]):
+                error = check(Request("w", "put", saved[:2]))
                 raise InvalidBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
-            keys.append((key, value, leased))
+            keys.append(saved)
         return keys
 
     def _leases(self, line: bytes) -> dict[int, int]:
         with suppress(ValueError, LookupError, TypeError, RecursionError):
             leases = dict(json.loads(line)["leases"])
-            if {*map(type, chain(leases, leases.values()))} == {int}:
+            if {*map(type, chain(leases, leases.values()))} <= {int}:
                 return leases
         raise self._damaged(f"line {self._number:,} should hold the backup's leases, but is malformed")
 
@@ -281,10 +279,11 @@ class Reader:
                         f'{self._name} has the format "{kind}", and this foodctl reads up to "{KINDS[-1]}": use the'
                         " foodctl that wrote it, or a newer one"
                     )
-                case {"kind": kind, "revision": int(revision), "keys": int(keys), "made": str(made)} if kind in KINDS:
-                    if datetime.fromisoformat(made).tzinfo and min(revision, keys) >= 0:
-                        return kind, BackupHeader(revision, keys, made)
-        except (ValueError, RecursionError):
+                case {"kind": kind, **fields} if kind in KINDS:
+                    header = BackupHeader(**fields)
+                    if header.is_valid:
+                        return kind, header
+        except (ValueError, TypeError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
             raise self._damaged("the backup's first line was changed or cut off, and is not a valid header")
@@ -347,8 +346,8 @@ class Reader:
 
     def _no_backup(self) -> InvalidBackup:
         return InvalidBackup(
-            f'{self._name} is not a backup: its first line does not say "{KIND}". Give the text that `foodctl backup`'
-            " wrote; if it was compressed or encrypted since, unpack it first"
+            f'{self._name} is not a backup: its first line does not say "food backup". Give the text that `foodctl'
+            " backup` wrote; if it was compressed or encrypted since, unpack it first"
         )
 
     def _damaged(self, how: str) -> InvalidBackup:

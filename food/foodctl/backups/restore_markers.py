@@ -39,13 +39,14 @@ def of_backup(client: Client, header: BackupHeader) -> Markers | None:
     """Return the markers of an unfinished restore of the backup with this header, or None if there is none."""
     leases = _leases(client)
     markers = leases & {*RESTORE_LEASES}
-    lease_of_0_2_0 = (_digest(tuple(header)) >> 2) + 1
+    fields = header.revision, header.keys, header.made
+    lease_of_0_2_0 = (_digest(fields) >> 2) + 1
     if lease_of_0_2_0 in leases:
         return Markers(markers | {lease_of_0_2_0}, may_have_granted=True)
     info = client.lease_info(RESTORE_LEASE) if RESTORE_LEASE in leases else None
     for with_grant in (False, True):
         # The lease's TTL is a hash that identifies the backup.
-        if info and info.ttl_s == TTL_S_MIN + _digest((*header, with_grant)) % (TTL_S_MAX - TTL_S_MIN):
+        if info and info.ttl_s == TTL_S_MIN + _digest((*fields, with_grant)) % (TTL_S_MAX - TTL_S_MIN):
             return Markers(markers, with_grant)
     return None
 

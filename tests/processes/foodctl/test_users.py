@@ -70,9 +70,6 @@ def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
         root("put secret 1")
         assert json.loads(root("auth disable --output json")) == {"enabled": False}
         assert "'bob'" in root("user delete bob", 6)
-        root(f"backup {backup}")
-        assert "food backup 1" in backup.read_text(), "a backup without users has the first format"
-        backup.unlink()
 
         eventually("the primary has heard that all members know users", lambda: root("role add app", None))
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("\ufeffsésame\r\n".encode())))
@@ -125,7 +122,7 @@ def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
                 with pytest.raises(PermissionDenied, match="withdrawn"):
                     waiting.result(HANG_TIMEOUT_S)
         root(f"backup {backup}")
-        assert "food backup 2" in backup.read_text() and "sésame" not in backup.read_text()
+        assert "sésame" not in backup.read_text()
 
     with serving(1, PORT) as new:
         root = Root(new, "n1", monkeypatch)

@@ -26,17 +26,16 @@ def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00", lease=0):
 
 
 def restored(data):
-    return {key: value for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for key, value, _ in piece}
+    return {key: value for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for key, value, *_ in piece}
 
 
 @pytest.mark.parametrize("blank_line", [b"", b"\n"], ids=["in one call", "line by line"])
 @pytest.mark.parametrize("lease", [0, *LEASES])
-def test_leases_and_the_fields_of_their_keys_are_read(lease, blank_line):
+def test_leases_and_all_fields_of_the_keys_are_read(lease, blank_line):
     data = saved(lease=lease).replace(b'{"key_', blank_line + b'{"key_')
     reader = backup_file.Reader(io.BytesIO(data), "F")
-    assert [leased for piece in reader.chunks() for _, _, leased in piece] == [(7, 6, 2, lease) if lease else None] * 2
+    assert [row[2:] for piece in reader.chunks() for row in piece] == [(7, 6, 2, lease)] * 2
     assert reader.leases == (LEASES if lease else {})
-    assert json.loads(data.splitlines()[0])["kind"] == ("food backup 3" if lease else "food backup 1")
 
 
 @pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
@@ -48,7 +47,6 @@ def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
 
 @pytest.mark.parametrize("terminal", [False, True])
 def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
-    """Released versions wrote these exact lines, and the checksum covers every byte."""
     odd = [
         *(bytes([number]) for number in range(129)),
         b'{"a": "\\n"}\n',
@@ -60,8 +58,9 @@ def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
         file.isatty = lambda: terminal
         backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), "")).add(rows)
         named = backup_file.json_field
-        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at, *_ in rows]
-        assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
+        numbers = {"revision": 2**62, "created": 1, "version": 1}
+        wanted = [{**named("key", key), **named("value", value), **numbers} for key, value, *_ in rows]
+        assert file.getvalue().splitlines()[3:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
 
 
 def test_the_longest_line_that_a_backup_can_have_is_read():
@@ -74,22 +73,23 @@ BAD_BACKUPS = [
     ("empty", b""),
     ("not a backup.* unpack it", gzip.compress(saved(), mtime=0)),
     ("not a backup.* `foodctl backup`", b"SQLite format 3\0" + bytes(4080)),
-    ("food backup 4", b'{"kind": "food backup 4"}\n'),
+    ("food backup 5", b'{"kind": "food backup 5"}\n'),
     ("line 3 .*leases", saved(lease=5).replace(b"1000]", b'"1 s"]')),
     (f"line 4 .*{NO_ROW}", saved(lease=6)),
     (f"line 4 .*{NO_ROW}", saved(lease=5).replace(b'"created": 6', b'"created": null')),
-    ("line 2 .*UTF-8", saved().replace("ä".encode(), b"\xe4")),
-    (f"line 2 .*{NO_ROW}", saved().replace(b'"value"', b'"Value"')),
-    (f"line 5 .*{NO_ROW}", saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_')),
-    (f"line 3 .*{NO_ROW}", saved().replace(b'"", "revision": 7}', b'"", "revision": 7}{}')),
-    (f"line 2 .*{NO_ROW}", saved().replace(b'7}\n{"key_', b'7},{"key_')),
-    ("1 of 2", b"".join(saved().splitlines(keepends=True)[:2])),
-    ("checksum.* missing", b"".join(saved().splitlines(keepends=True)[:3])),
+    ("line 4 .*UTF-8", saved().replace("ä".encode(), b"\xe4")),
+    (f"line 4 .*{NO_ROW}", saved().replace(b'"value"', b'"Value"')),
+    (f"line 7 .*{NO_ROW}", saved().replace(b'2}\n{"key_', b'2}\r\n\r \n{}{"key_')),
+    (f"line 5 .*{NO_ROW}", saved().replace(b'2}\n{"checksum', b'2}{}\n{"checksum')),
+    (f"line 4 .*{NO_ROW}", saved().replace(b'2}\n{"key_', b'2},{"key_')),
+    ("1 of 2", b"".join(saved().splitlines(keepends=True)[:4])),
+    ("checksum.* missing", b"".join(saved().splitlines(keepends=True)[:5])),
     ("checksum.* match", saved().replace(b"two", b"too")),
-    ("line 5 .*checksum", saved() * 2),
-    ("line 2.* 0 bytes", saved({b"": b""})),
+    ("line 7 .*checksum", saved() * 2),
+    ("line 4.* 0 bytes", saved({b"": b""})),
     ("first line.* changed", saved(made="yesterday")),
     ("first line.* valid", saved(made="2026-01-01T00:00:00")),
+    ("first line.* valid", saved().replace(b'"cluster": ""', b'"cluster": 1')),
     ("first line.* not", b'[{"key": "k", "value": "v", "revision": 2}]\n'),
     ("line 2 .*10 MiB", saved().split(b"\n")[0] + b"\n" + bytes(11 * 2**20)),
 ]

@@ -180,11 +180,8 @@ def unless_restoring(read):
 def read_backup(path):
     with path.open("rb") as file:
         reader = Reader(file, path.name)
-        keys = {
-            key: (value, leased.lease, leased.created) if leased else (value, 0, 0)
-            for chunk in reader.chunks()
-            for key, value, leased in chunk
-        }
+        rows = [row for chunk in reader.chunks() for row in chunk]
+    keys = {key: (value, lease, lease and created) for key, value, _, created, _, lease in rows}
     return Contents(keys, reader.leases, reader.users)
 
 

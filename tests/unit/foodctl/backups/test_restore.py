@@ -50,10 +50,10 @@ def test_no_key_is_overwritten_whether_it_is_in_the_backup_or_between_its_keys(c
     assert revisions == {key: cluster.state.rows[key].revision for key in there}
 
 
-def test_keys_get_revisions_above_those_of_an_emptied_cluster(cluster, run):
+def test_revisions_continue_above_those_of_an_emptied_cluster(cluster, run):
     with Client(cluster.endpoints) as client:
         highest = client.raise_revision(2**60)
-    assert run(ROWS[:1])[0] == 0 and cluster.state.rows[ROWS[0][0]].revision > highest
+    assert run(ROWS[:1])[0] == 0 and cluster.state.revision - 1 > highest
 
 
 @pytest.mark.parametrize("words", [[], ["--missing"]])

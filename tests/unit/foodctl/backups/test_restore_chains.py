@@ -85,7 +85,7 @@ class Chain:
 
     def restore(self, file):
         r, state = self.r, self.cluster.state
-        in_use = file.path.suffix == ".food" and bool(state.rows) and r.random() < 0.4
+        in_use = bool(state.rows) and r.random() < 0.4
         if not in_use:
             self.found(r.choice(["none", "none", "none", *USERS]))
         elif r.random() < 0.5:
@@ -130,7 +130,6 @@ class Chain:
             loads_users = before[1].empty and not no_users and not file.users.is_initial
             assert self.users == (file.users if loads_users else before[1])
             assert state.revision - 1 > self.highest and state.revision < 2**53
-            assert file.path.suffix == ".etcd" or all(row.revision > self.highest for row in state.rows.values())
         if r.random() < 0.05:
             self.survived = True
             self.write("raise", state.revision + LOST_REVISIONS)
@@ -146,7 +145,7 @@ def test_restore_guarantees_hold_in_random_chains(cluster, tmp_path_factory):
     for seed in range(SEED, SEED + CHAINS):
         print("chain", seed)
         seen += Chain(seed, cluster, tmp_path_factory.mktemp("chain")).play()
-    assert {*seen} == {"interrupted", "refused", ".etcd", ".food", ".food --missing"}
+    assert {*seen} == {"interrupted", "refused", ".etcd", ".food", ".etcd --missing", ".food --missing"}
 
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])

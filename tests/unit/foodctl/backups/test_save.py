@@ -44,7 +44,7 @@ def file(tmp_path):
     return tmp_path / "backup"
 
 
-def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(foodctl, file, monkeypatch):
+def test_a_backup_is_restored_into_an_empty_cluster_and_later_writes_get_new_revisions(foodctl, file, monkeypatch):
     monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", HANG_TIMEOUT_S)
     assert "revision 4" in foodctl("backup", file, code=0).out
     assert file.stat().st_mode & 0o777 == 0o600
@@ -57,9 +57,9 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(foodctl, 
             assert "4 keys" in Foodctl(new.endpoints)("restore", file, code=0).out
         assert {key: row.value for key, row in new.state.rows.items()} == KEYS
         assert not new.state.sessions and not new.state.leases
-        revisions.append({row.revision for row in new.state.rows.values()})
-    assert min(revisions[0]) > 10**9
-    assert min(revisions[1]) > max(revisions[0]), "a client may remember those"
+        revisions.append(new.state.revision)
+    assert revisions[0] > 10**9
+    assert revisions[1] > revisions[0], "a client may remember those"
 
 
 def test_backup_restarts_after_primary_change(cluster, foodctl, file, monkeypatch):
