@@ -137,11 +137,10 @@ def format_of(store: Store) -> int:
     return found
 
 
-def test_only_a_log_version_that_the_previous_release_lacks_raises_the_format(tmp_path: Path, monkeypatch) -> None:
+def test_only_a_log_version_that_the_previous_release_lacks_raises_the_format(tmp_path: Path) -> None:
     """That release then refuses the store. It could not read the data, and would quarantine it as damaged."""
     known, new = (pack_version(version) for version in (LOG_VERSION - 1, LOG_VERSION))
     *_, known_format, new_format = FORMATS_READ
-    monkeypatch.setattr("food.daemon.storage.store.FORMAT", known_format)
     with closing(Store(tmp_path, "n1")) as store:
         store.save(Save(entries=[bootstrap_entry(), Entry(2, ONE, Kind.VERSION, known)], promise=ONE, commit=2))
         assert format_of(store) == known_format
