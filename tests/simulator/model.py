@@ -46,7 +46,7 @@ class Replacement:
     """A running attempt to replace the keys."""
 
     def __init__(self, keys: int, revision: int, former: dict[bytes, Row] | None) -> None:
-        self.keys, self.revision = keys, revision
+        self.keys, self.revision = keys, revision  # its keys get revisions from one below that
         self.former = former  # the rows that readers saw last; None until they are saved
         self.step = "saved" if former is None else "clear"  # the next one
         self.examined, self.received = b"", 0
@@ -245,11 +245,14 @@ class Model:
             return "refused", None
         if step == "begin" and args[0] == bool(run):
             former = run and run.former
-            lowest = max(self.revision + 2, run.revision + 1 if run and former is not None else 0)
+            lowest = max(self.revision + 2, self._final_revision(run) + 1 if run and former is not None else 0)
             self.attempt, self.replacing = self.index, Replacement(args[2], max(args[4], lowest), former)
         elif run and run.step == {"give_up": "saved", "end": "rows"}.get(step, step):
             self._continue_replacing(run, step, *args)
         return 0, None
+
+    def _final_revision(self, run: Replacement) -> int:
+        return run.revision + (run.keys if self.log_version >= 10 else 0)
 
     def _continue_replacing(self, run: Replacement, step: str, *args: Any) -> None:
         if step == "give_up":
@@ -263,15 +266,17 @@ class Model:
                     del self.rows[key]
             run.step = "rows" if all(row.lease for row in self.rows.values()) else "clear"
         elif step == "rows" and args[0] == run.received:
-            for key, value in msgpack.unpackb(args[1]):
-                self.rows.setdefault(key, Row(value, run.revision - 1, run.revision - 1, 1, 0))
+            for key, value, *fields in msgpack.unpackb(args[1]):
+                rank, created, version = fields or (0, run.revision - 1, 1)
+                self.rows.setdefault(key, Row(value, run.revision - 1 + rank, created, version, 0))
                 run.received += 1
         elif step == "end" and run.received == run.keys:
             assert run.former is not None
-            self.revision = self.compacted = max(run.revision, self.revision + 2)
+            self.revision = self.compacted = max(self._final_revision(run), self.revision + 2)
             for key in {*run.former, *self.rows}:
                 if (row := self.rows.get(key)) != run.former.get(key):
-                    self.history.setdefault(key, []).append(Version(self.index, row and row.value, run.revision - 1))
+                    revision = row.revision if row else self.revision - 1
+                    self.history.setdefault(key, []).append(Version(self.index, row and row.value, revision))
             self.replacing = None
             self._serve()
 

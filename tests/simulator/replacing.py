@@ -192,8 +192,11 @@ class Operator(Scripted):
             return
         while left := (yield from self.command("clear", attempt)):
             pass
-        for at in range(0, len(pairs), CHUNK_KEYS):
-            chunk = msgpack.packb(pairs[at : at + CHUNK_KEYS])
+        rows = pairs
+        if seen.keeps_order:  # each gets a rank, a creation revision and a version
+            rows = [[*pair, self.rng.randrange(len(pairs)), 1, self.rng.randint(1, 3)] for pair in pairs]
+        for at in range(0, len(rows), CHUNK_KEYS):
+            chunk = msgpack.packb(rows[at : at + CHUNK_KEYS])
             if left is None or (yield from self.command("rows", attempt, at, chunk)) is None:
                 return
         if revision := (yield from self.command("end", attempt)):

@@ -47,10 +47,8 @@ def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
         yield Put(args[0], args[2])
     elif op == "put" and args[1] is not None:
         yield Put(*args)
-    elif op == imports.ROWS:
+    elif op in (imports.ROWS, replacement.ROWS):
         yield from (Put(row[0], row[1]) for row in msgpack.unpackb(args[2]))
-    elif op == replacement.ROWS:
-        yield from (Put(*pair) for pair in msgpack.unpackb(args[2]))
 
 
 def new_leases(state: State, op: str, args: Sequence[Any]) -> int:

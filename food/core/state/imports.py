@@ -93,7 +93,7 @@ class Replacement(NamedTuple):
     name: str = ""  # identifies the content; chosen by the client, "" if it gave up before anything was deleted
     keys: int = 0
     size: int = 0  # total bytes of keys and values
-    revision: int = 0  # the store's revision after the replacement, at least
+    revision: int = 0  # one above the lowest revision that its keys get
     saved_name: str = ""  # identifies the former keys; "" until they are saved
     saved_at: bytes = b""  # HOST:PATH of their file
     cursor: bytes = b""  # the keys before this one all have a lease

@@ -16,7 +16,10 @@ Invariants (protocol.md, R1 to R8):
 - From the first deletion on, the only way to serve keys again is to load one file completely.
 - Only the newest attempt can proceed, and it first deletes whatever an earlier one has loaded. So files never mix.
 - Leases, their keys and the users do not change. A key of the file that a lease holds is skipped.
-- Each attempt gives its keys a revision above all earlier ones, and the end raises the store's revision above that.
+- Each attempt gives its keys revisions above all earlier ones, and the end raises the store's revision above those.
+- The keys keep their creation revisions and versions, and the order of their modification revisions. A client sends
+  that order as ranks. Adding an offset instead would put the store far ahead of the clock, from which the next restore
+  derives its revision, so fencing tokens could recur.
 - The old keys are deleted before the first new one is added, so memory never holds both.
 
 The texts of refusals are replicated, and must not be reworded.
@@ -32,17 +35,19 @@ import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state import imports
-from food.core.state.commands import REPLACE_OPS, InvalidCommand, refused
+from food.core.state.commands import ORDERED_REPLACEMENT_VERSION, REPLACE_OPS, InvalidCommand, NeedsVersion, refused
 from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement, State
 from food.core.state.leases import count_leased_keys
 from food.core.state.rows import Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX
 from food.shared.wire.queries import ReplacementStatus
 from food.shared.wire.restore_leases import RESTORE_LEASES
+from food.shared.wire.unpack import is_uint63
 
 BEGIN, GIVE_UP, SAVED, CLEAR, ROWS, END, REPORTED = REPLACE_OPS
 PHASE_OF = {GIVE_UP: BLOCKED, SAVED: BLOCKED, CLEAR: CLEARING, ROWS: LOADING, END: LOADING, REPORTED: INACTIVE}
 LOCATION_BYTES_MAX = 4_500  # a host name and a path
+ROW_TYPES = [bytes, bytes, int, int, int]  # key, value, rank, created and version
 
 
 def replaceable(state: State) -> tuple[int, int]:
@@ -63,13 +68,14 @@ def status(state: State) -> ReplacementStatus:
         record.unreported,
         state.revision,
         *replaceable(state),
+        keeps_order=state.log_version >= ORDERED_REPLACEMENT_VERSION,
     )
 
 
 # --- Before a command enters the log ---
 
 
-def check(op: str, args: Sequence[Any]) -> None:
+def check(op: str, args: Sequence[Any], log_version: int) -> None:
     """Validate a step of `foodctl restore --replace` before it enters the log; raise InvalidCommand if it is malformed.
 
     Whatever depends on the state is checked when the step is applied.
@@ -81,9 +87,23 @@ def check(op: str, args: Sequence[Any]) -> None:
         *_, saved_name, saved_location = args  # of the file in which the client has saved the former keys
         _check_saved(saved_name, saved_location)
     elif op == ROWS:
-        _attempt, _offset, packed_pairs = args
-        for pair in imports.unpack_list(op, packed_pairs):
-            imports.check_row(pair, [bytes, bytes], f"invalid {op} request: each item must be [key, value]")
+        _attempt, _offset, packed_rows = args
+        for row in imports.unpack_list(op, packed_rows):
+            _check_row(row, log_version)
+
+
+def _check_row(row: Any, log_version: int) -> None:
+    malformed = f"invalid {ROWS} request: each item must be [key, value, rank, created, version]"
+    if type(row) is list and len(row) == 2:  # compat: 0.11, which knows only keys and values
+        imports.check_row(row, ROW_TYPES[:2], malformed)
+        return
+    imports.check_row(row, ROW_TYPES, malformed)
+    key, _, rank, created, version = row
+    if not (rank >= 0 and created > 0 and version > 0 and is_uint63(version)):
+        text = f"restored key {key!r:.80} needs a rank of at least 0, and a positive creation revision and version"
+        raise InvalidCommand("bad_request", text)
+    if log_version < ORDERED_REPLACEMENT_VERSION:
+        raise NeedsVersion("a replacement that keeps the order of its keys", ORDERED_REPLACEMENT_VERSION)
 
 
 def _check_saved(name: str, location: bytes) -> None:
@@ -122,8 +142,8 @@ def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
     if op == CLEAR:
         return _clear(state, record)
     if op == ROWS:
-        offset, packed_pairs = args
-        return _load_batch(state, record, offset, msgpack.unpackb(packed_pairs))
+        offset, packed_rows = args
+        return _load_batch(state, record, offset, msgpack.unpackb(packed_rows))
     if op == END:
         return _end(state, record)
     if op == REPORTED:
@@ -141,10 +161,20 @@ def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: 
     if state.imported.is_partial:
         former = state.imported.replacement
         # Storage tells a key's current row from an obsolete one by its revision, so no two attempts may share one.
-        revision = max(record.revision, former.revision + 1)
+        revision = max(record.revision, _final_revision(state, former) + 1)
         record = record._replace(revision=revision, saved_name=former.saved_name, saved_at=former.saved_at)
     _store_progress(state, CLEARING if record.saved_name else BLOCKED, record)
     return index
+
+
+def _final_revision(state: State, record: Replacement) -> int:
+    """Return the store's revision after an attempt, which is above every revision that its keys can get.
+
+    Those keys cause no watch events. If one had the final revision, a client that watches from there would expect one.
+    """
+    if state.log_version < ORDERED_REPLACEMENT_VERSION:
+        return record.revision
+    return record.revision + record.keys
 
 
 def _require_may_begin(state: State, seen_attempt: int, resumes: bool) -> None:
@@ -185,27 +215,29 @@ def _clear(state: State, record: Replacement) -> int:
     return left
 
 
-def _load_batch(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
+def _load_batch(state: State, record: Replacement, offset: int, rows: Sequence[Sequence[Any]]) -> int:
     """Load the file's keys from number `offset` on, and return how many were skipped because a lease holds them.
 
-    `record` has the totals and the final revision that the client announced, and the progress so far.
+    `record` has the totals and the revision that the client announced, and the progress so far.
     """
-    keys_after_batch = offset + len(pairs)
-    size_after_batch = record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
+    keys_after_batch = offset + len(rows)
+    size_after_batch = record.loaded_size + sum(len(key) + len(value) for key, value, *_ in rows)
     if offset != record.loaded_keys:
         text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
         raise refused(Reason.INCOMPLETE, text)
     if keys_after_batch > record.keys or size_after_batch > record.size:
         raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
-    # These keys cause no watch events. Give them a revision below the store's final one, or a client that watches from
-    # the final revision would expect events for them.
-    revision = record.revision - 1
+    lowest = record.revision - 1  # the revision of rank 0
+    # Rows from before ORDERED_REPLACEMENT_VERSION have only a key and a value. They are loaded as new keys.
+    rows = [row if len(row) > 2 else (*row, 0, lowest, 1) for row in rows]
+    if any(rank >= record.keys or created > lowest for _, _, rank, created, _ in rows):
+        raise InvalidCommand("bad_request", "the replacement has higher ranks or creation revisions than announced")
     skipped = 0
-    for key, value in pairs:
+    for key, value, rank, created, version in rows:
         if key in state.rows:  # only keys with a lease were left when the old ones were deleted
             skipped += 1
         else:
-            state.load_row(key, Row.of(key, value, revision, created=revision, version=1))
+            state.load_row(key, Row.of(key, value, lowest + rank, created, version))
     _store_progress(state, LOADING, record._replace(loaded_keys=keys_after_batch, loaded_size=size_after_batch))
     return skipped
 
@@ -215,7 +247,7 @@ def _end(state: State, record: Replacement) -> int:
     if (record.loaded_keys, record.loaded_size) != (record.keys, record.size):
         text = f"the replacement has {record.loaded_keys} of {record.keys} keys: run foodctl restore again"
         raise refused(Reason.INCOMPLETE, text)
-    since = imports.jump_to(state, record.revision)
+    since = imports.jump_to(state, _final_revision(state, record))
     ended = record._replace(unreported=True)
     state.set_import_progress(state.imported._replace(phase=INACTIVE, since=since, replacement=ended))
     return state.revision

@@ -114,15 +114,16 @@ class World:
         """Replace the keys, after attempts that have loaded other values for the same keys."""
         state, old = self.leader.state, rows_and_leases(self.leader.state)
         for is_last in [False] * self.dice.randrange(3) + [True]:
-            pairs = [row[:2] for row in content(self.dice.randrange(9)).rows]
-            seen, totals = replacement.status(state), (len(pairs), sum(len(key) + len(value) for key, value in pairs))
+            rows = content(self.dice.randrange(9)).rows
+            rows = [[key, value, self.dice.randrange(len(rows)), 1, 1] for key, value, *_ in rows]
+            seen, totals = replacement.status(state), (len(rows), sum(len(row[0]) + len(row[1]) for row in rows))
             attempt = self.write("replace_begin", *seen[:2], "a", *totals, 1, served=None if seen.is_running else old)
             if not seen.is_running:
                 self.write("replace_saved", attempt, seen.revision, seen.keys, seen.size, "a", b"n1:/a", served=None)
             while self.write("replace_clear", attempt, served=None):
                 pass
-            for at in range(0, len(pairs) if is_last else 10, 5):
-                self.write("replace_rows", attempt, at, msgpack.packb(pairs[at : at + 5]), served=None)
+            for at in range(0, len(rows) if is_last else 10, 5):
+                self.write("replace_rows", attempt, at, msgpack.packb(rows[at : at + 5]), served=None)
         self.write("replace_end", attempt, served=True)
         for _ in range(self.dice.randrange(4)):  # so that segments are swept
             self.write("put", b"large", bytes(2_000), served=True)
