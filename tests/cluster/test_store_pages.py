@@ -68,11 +68,23 @@ def test_going_back_to_a_backup_can_be_undone(pair: Cluster) -> None:
     assert values(pair) == ["later", "saved", "later"]
 
 
-def test_deleted_keys_are_restored_and_no_other_changes(pair: Cluster) -> None:
+def test_mistake_is_undone_from_the_history_and_from_a_backup(pair: Cluster) -> None:
+    def app_values() -> list[str]:
+        return [pair.foodctl("get", key).out for key in ("app/lamp", "app/bell")]
+
     back_up_and_change(pair)
-    pair.operator("foodctl", "del", "bell")
-    assert "1 key written" in type_step(pair, steps("restore.md", "Restore deleted keys")[0])
-    assert values(pair) == ["later", "saved", "later"]
+    first = int(pair.operator("foodctl", "put", "app/lamp", "on").split()[-1])
+    pair.sh("n1", f"rm {HOME}/food.backup; foodctl backup {HOME}/food.backup")
+    pair.sh("n1", "foodctl put app/bell off; foodctl del --prefix app/; foodctl del bell")
+    *_, find, restore = steps("restore.md", "Undo a mistake")
+    listed = type_step(pair, find.replace("--after 1", f"--after {first - 1} --count 4"))
+    mistake = int(re.search(r"(\d+) +app/bell deleted", listed)[1])
+    printed = type_step(pair, restore.replace("--rev 3", f"--rev {mistake - 1}"), "y\n")
+    assert app_values() == ["on", "off"]
+    type_step(pair, printed.splitlines()[-1].removeprefix("to undo this:"), "y\n")
+    assert app_values() == ["", ""]
+    type_step(pair, steps("restore.md", "Restore a prefix from a backup")[0], "y\n")
+    assert app_values() == ["on", ""] and values(pair) == ["later", "", "later"]
 
 
 def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> None:

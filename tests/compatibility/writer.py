@@ -119,7 +119,16 @@ def freeze(sample, directories, expected):
 
 
 def store(
-    sample, size=1, history=False, users=False, replaced=False, owners=False, witness=False, long=False, grant=False
+    sample,
+    size=1,
+    history=False,
+    users=False,
+    replaced=False,
+    owners=False,
+    witness=False,
+    long=False,
+    grant=False,
+    ordered=False,
 ):
     try:
         from support.daemons import Cluster
@@ -130,6 +139,7 @@ def store(
     except ImportError:
         # The first release has no such constant, and later ones moved it. This keeps the imported name's spelling.
         LOG_VERSION = 9 if grant else 8 if long else 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
+        LOG_VERSION = 10 if ordered else LOG_VERSION  # noqa: N806
 
     log_version = LOG_VERSION if users or replaced or owners or long else min(LOG_VERSION, 3)  # others are on demand
     options = {"program": ("-c", DAEMON_WITH_WITNESS)} if witness else {}
@@ -179,6 +189,8 @@ def store(
             with tempfile.TemporaryDirectory(prefix="food-") as name:
                 endpoint, prelude = cluster["n1"].run_dir / "client.sock", SAVE_ON_N1.format(name)
                 assert ask("w", [0, 0, 0, "put", b"restored", b"from a file"])[0] == 0
+                for key in (b"z", b"z", b"a") if ordered else ():
+                    assert ask("w", [0, 0, 0, "put", b"restored " + key, b""])[0] == 0
                 for argv in (["backup", "file"], ["restore", "--replace", "--yes", "file"]):
                     run_foodctl("--endpoints", endpoint, *argv, prelude=prelude)
         while long and ask("w", [0, 0, 0, "txn", [], [["get", b"k"]] * 129, []])[0]:  # the log's version rises
@@ -259,6 +271,10 @@ def store_with_replacement(sample):
     store(sample, replaced=True)
 
 
+def store_with_ordered_replacement(sample):
+    store(sample, replaced=True, ordered=True)
+
+
 # --- Other files ---
 
 
@@ -327,7 +343,7 @@ def backup_with_users(sample):
         subprocess.run([*foodctl, "backup", sample / "food.backup"], check=True)
 
 
-def backup_with_leases(sample):
+def backup_with_leases(sample, versions=False):
     from support.daemons import Cluster
 
     from food import Client
@@ -344,10 +360,16 @@ def backup_with_leases(sample):
             client.put(b"lock/\x00\xff", b"second", lease=-(2**63))
             client.put(b"lamp", "größe\n")
             client.put(b"lock/b", b"changed", lease=7)
+            if versions:
+                client.put(b"lamp", "changed")
             export = client.export_pieces(whole=True)
             expected = {"rows": [row for rows in export.pieces for row in rows], "leases": sorted(export.leases)}
         (sample / "backup.json").write_text(json.dumps(expected, default=bytes.hex) + "\n")
         run_foodctl("--endpoints", socket, "backup", sample / "food.backup")
+
+
+def backup_with_versions(sample):
+    backup_with_leases(sample, versions=True)
 
 
 def files_of_users(sample):

@@ -36,7 +36,7 @@ KIND = "food backup 4"
 KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES = "food backup 1", "food backup 2"  # the first lacks the leases, too
 KINDS = KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES, "food backup 3", KIND
 USERS_BYTES_MAX = 1024 * 1024  # twice the servers' limit
-FIRST_LINE_BYTES_MAX = 1_000
+FIRST_LINE_BYTES_MAX = 1_000 + 6 * KEY_BYTES_MAX  # the rest is for a prefix
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
 READ_BYTES = 64 * 1024
 LINE = b'{"key": "%b", "value": "%b", "revision": %d, "created": %d, "version": %d}\n'
@@ -44,7 +44,7 @@ PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not esca
 BLANKS = b" \t"
 
 Pair = tuple[bytes, bytes]  # a key and its value
-SavedKey = tuple[bytes, bytes, int, int, int, int]  # key, value, revision, created, version and lease
+SavedKey = tuple[Any, ...]  # key, value, revision, created, version and lease
 
 
 class InvalidBackup(FoodError):
@@ -58,6 +58,7 @@ class BackupHeader(NamedTuple):
     keys: int
     made: str
     cluster: str = ""  # the ID of the cluster that had the keys, if it is known
+    prefix: str = ""  # the file has only the keys with this prefix, as a command line gives it
 
     @property
     def created_s(self) -> float:
@@ -67,7 +68,7 @@ class BackupHeader(NamedTuple):
     @property
     def is_valid(self) -> bool:
         """Whether the fields have their types and ranges. Raises ValueError if `made` is no time."""
-        if [*map(type, self)] != [int, int, str, str]:
+        if [*map(type, self)] != [int, int, str, str, str]:
             return False
         return min(self.revision, self.keys) >= 0 and datetime.fromisoformat(self.made).tzinfo is not None
 
@@ -123,7 +124,7 @@ class Writer:
         numbers = f'"revision": {revision}, "created": {created}, "version": {version}'
         if lease:
             numbers += f', "lease": {lease}'
-        return f'{{{self._field("key", key)}, {self._field("value", value)}, {numbers}}}\n'
+        return f"{{{self._field('key', key)}, {self._field('value', value)}, {numbers}}}\n"
 
     def _field(self, name: str, data: bytes) -> str:
         """Format a key or value as a JSON member: `"name": "text"` if it is UTF-8, else `"name_base64": "..."`."""
@@ -279,8 +280,8 @@ class Reader:
                         f'{self._name} has the format "{kind}", and this foodctl reads up to "{KINDS[-1]}": use the'
                         " foodctl that wrote it, or a newer one"
                     )
-                case {"kind": kind, **fields} if kind in KINDS:
-                    header = BackupHeader(**fields)
+                case {"kind": kind} as fields if kind in KINDS:
+                    header = BackupHeader(**{name: fields[name] for name in fields.keys() - {"kind"}})
                     if header.is_valid:
                         return kind, header
         except (ValueError, TypeError, RecursionError):

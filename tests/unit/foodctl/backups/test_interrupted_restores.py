@@ -11,11 +11,9 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
-from support.fake_primary import FakePrimary
 from support.foodctl import Foodctl
 from support.interruptions import Killed, at_point
 from support.long import SEED, size
-from support.manual_timeouts import fake_cluster_with_long_timeouts
 from support.marks import only_long
 from support.users import SHARED, WITH_ALICE
 
@@ -25,7 +23,7 @@ from food.conditions.refusals import Reason
 from food.core.state import imports, replacement
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
-from food.foodctl.backups import import_steps, replace_saved, restore
+from food.foodctl.backups import import_steps, restore
 from food.foodctl.backups.file import Reader
 from food.foodctl.interface import OperatorClient
 
@@ -185,20 +183,8 @@ def read_backup(path):
     return Contents(keys, reader.leases, reader.users)
 
 
-@pytest.fixture(scope="module")
-def fake_primary():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("support.manual_timeouts.FakeCluster", FakePrimary)
-        with fake_cluster_with_long_timeouts(1) as cluster:
-            patch.undo()
-            yield cluster
-
-
 @pytest.fixture(autouse=True)
-def small_steps(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(replace_saved, "mount_of_directory", lambda _: None)  # tmp_path may be on a tmpfs
-    monkeypatch.setattr(replace_saved, "EMPTIED_AT_BOOT", ())
+def small_steps(saves_in_tmp_path, monkeypatch):
     monkeypatch.setattr(import_steps, "CHUNK_ITEMS", 3)
     monkeypatch.setattr(restore, "BATCH_KEYS", 2)
     for module in (imports, replacement):
