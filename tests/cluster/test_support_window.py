@@ -1,5 +1,6 @@
 """A pair and its witness upgrade from the previous release one at a time, and from an older one with a full stop."""
 
+import itertools
 import platform
 import re
 
@@ -49,6 +50,17 @@ def set_up_with_witness(cluster):
     wait_takeover_ready(cluster)
 
 
+def switch_over(cluster):
+    """Move the role with the primary's own foodctl, and return the new primary. Assert that it has its peer's vote."""
+    wait_takeover_ready(cluster)
+    former = cluster.primary()
+    membership = cluster.wait_status(former)["self"]["member_list"]
+    cluster.foodctl("switchover", node=former, code=0)
+    primary = cluster.wait_primary_not(former)
+    assert cluster.wait_status(primary)["self"]["member_list"] == membership, "it has continued alone instead"
+    return primary
+
+
 def lose_primary(cluster):
     """Cut the primary's power, and wait until the other node is promoted."""
     wait_takeover_ready(cluster)
@@ -77,17 +89,27 @@ def test_a_pair_and_its_witness_are_upgraded_one_at_a_time_under_load(readable_p
         install(cluster, layout.CLIENT, "apt", "install", str(old_witness))
         set_up_with_witness(cluster)
 
-        expected = dict.fromkeys(lab.nodes, PREVIOUS_RELEASE)
+        last, (first,) = cluster.primary(), cluster.backups()
         with cluster.load(writers=2, readers=1) as load:
-            for node in lab.nodes:
-                install(cluster, node, "apt", "install", str(new))
-            assert releases(cluster) == expected
-            for node in (*cluster.backups(), cluster.primary()):
-                restart(cluster, node)
-                expected[node] = __version__
-                assert releases(cluster) == expected
-                wait_takeover_ready(cluster)
+            install(cluster, first, "apt", "install", str(new))
+            assert releases(cluster) == dict.fromkeys(lab.nodes, PREVIOUS_RELEASE)
+            restart(cluster, first)
+
+            # Each version needs the other's vote in a switchover, and the old witness's consent after a power loss.
+            for elect, winner in itertools.product((switch_over, lose_primary), (first, last)):
+                assert elect(cluster) == winner
                 wait_served(cluster, load)
+                assert not cluster.failures()
+                cluster.repair()
+                assert releases(cluster) == {first: __version__, last: PREVIOUS_RELEASE}
+
+            wait_takeover_ready(cluster)
+            speed_up_apt(lab)  # the nodes have lost that with their power
+            install(cluster, last, "apt", "install", str(new))
+            restart(cluster, last)
+            assert releases(cluster) == dict.fromkeys(lab.nodes, __version__)
+            wait_takeover_ready(cluster)
+            wait_served(cluster, load)
 
             witness.stop(lab)
             install(
