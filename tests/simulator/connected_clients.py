@@ -122,6 +122,8 @@ class Network:
         if not self.connects(sockets.host, name):
             return name not in self.closed_ports
         number, kind, body = msgpack.unpackb(frame)
+        if kind == "b":
+            return all(self.send(sockets, name, pack(part)) for part in body)
         request, replica = Pending(sockets, name, number), self.sim.replica(name)
         if kind == "i":
             self._reply(request, 0, self._status(name))
@@ -136,7 +138,7 @@ class Network:
 
     def _status(self, name):
         if name not in self._statuses:
-            self._statuses[name] = status_of(self.sim, name) | {"batches": False}
+            self._statuses[name] = status_of(self.sim, name)
         return self._statuses[name]
 
     def _reply(self, request, status, value):

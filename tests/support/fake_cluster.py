@@ -199,7 +199,6 @@ class FakeCluster:
         return {
             "node": f"n{node + 1}",
             "cluster": "c",
-            "batches": True,
             **({"failover_s": self.failover_s} if self.failover_s else {}),
             "role": "primary" if leads else "backup",
             "epoch": [self.claims.get(node, self.epoch), "s1"],

@@ -14,7 +14,6 @@ from support.users import WITH_ALICE
 from support.virtual_time import settled, until
 from unit.gateway.state_daemons import message, refusal, served
 
-from food import __version__
 from food.client.retry import KEY_BYTES_MAX
 from food.client.status import parse
 from food.core.state import access, callers
@@ -83,7 +82,7 @@ async def test_a_transaction_of_gets_takes_one_query_for_many_keys(services, sta
 def test_a_few_gets_beside_the_primary_take_the_short_query_if_it_can_serve_them(value_bytes, ops):
     async def test(services, state):
         keys, counts = await fill(state, SHORT_GETS_MAX, bytes(value_bytes)), count_queries(state)
-        services.identity.status = parse({"role": "primary", "self": {"version": __version__}})
+        services.identity.status = parse({"role": "primary"})
         assert values_of(await services.kv.txn(gets(keys))) == [[bytes(value_bytes)]] * len(keys)
         assert [*counts.elements()] == ops
 
