@@ -27,7 +27,7 @@ ACKS = 20
 def test_unfenced_old_primary_serves_neither_writes_nor_linearizable_reads(settled: Cluster, policy: str) -> None:
     old, rest = settled.primary(), settled.backups()
     with (
-        settled.with_property("stonith-enabled", "false", afterwards="true"),
+        settled.with_property("stonith-enabled", "false"),
         settled.with_property("no-quorum-policy", policy),
         settled.load("--shared", nodes=rest) as outside,
         settled.load("--shared", "--read-counters", f"{outside.name}:4", host=old, writers=2) as inside,

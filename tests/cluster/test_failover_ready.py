@@ -82,7 +82,7 @@ def test_a_ban_on_the_backup_is_a_warning_until_it_is_lifted(pair: Cluster) -> N
 
 @only_long
 def test_a_cluster_option_is_a_warning_until_it_is_set_back(pair: Cluster) -> None:
-    with pair.with_property("stonith-enabled", "false", afterwards="true"):
+    with pair.with_property("stonith-enabled", "false"):
         wait_warned(pair, pair.hosts, Code.BLOCKED_FENCING_DISABLED)
     with pair.with_property("maintenance-mode", "true"):
         wait_warned(pair, pair.hosts, Code.BLOCKED_MAINTENANCE)

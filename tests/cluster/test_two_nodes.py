@@ -180,7 +180,7 @@ def test_nobody_continues_alone_while_fencing_is_disabled(loaded: tuple[Cluster,
         cause = Code.BLOCKED_FENCING_DISABLED.value.message
         return any(cause in said for said in (cluster.states().get(left, ""), *exit_reasons))
 
-    with cluster.with_property("stonith-enabled", "false", afterwards="true"):
+    with cluster.with_property("stonith-enabled", "false"):
         cluster.lab.kill(victim)
         cluster.wait(says_why, f"the cause in the state of {left} or in an exit reason")
         assert_writes_wait(cluster, load)

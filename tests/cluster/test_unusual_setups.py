@@ -50,6 +50,7 @@ def test_fencing_is_off_by_the_name_that_pacemaker_reads(pair: Cluster) -> None:
         wait_check(pair, "n1", OK)
         doctor.assert_silent(pair)
     pair.set_property("fencing-enabled", None)
+    pair.set_property("stonith-enabled", None)
 
 
 def test_the_primary_wins_a_fence_race_after_long_delays_were_shortened(pair: Cluster) -> None:

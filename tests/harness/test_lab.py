@@ -79,7 +79,7 @@ def test_the_seeded_cib_is_xml_with_its_properties(fencing: bool) -> None:
     cib = ElementTree.fromstring(initial_files.cib_xml(Settings("a", 3, fencing, properties={"x": '"<&'})))
     properties = {pair.get("name"): pair.get("value") for pair in cib.iter("nvpair")}
     assert properties["dc-deadtime"] == "1s"
-    assert properties["stonith-enabled"] == str(fencing).lower()
+    assert properties.get("stonith-enabled") == (None if fencing else "false")
     assert properties["x"] == '"<&'
     assert (cib.find(".//primitive[@class='stonith']") is not None) == fencing
 

@@ -88,7 +88,8 @@ def cib_xml(settings: Settings) -> str:
     properties = {
         "cluster-name": settings.name,
         "dc-deadtime": "1s",
-        "stonith-enabled": "true" if settings.fencing else "false",
+        # Fencing is on by default. No name for it suits every Pacemaker: from 3.0.2 on, crm_verify warns of this one.
+        **({} if settings.fencing else {"stonith-enabled": "false"}),
         **settings.properties,
     }
     pairs = "".join(

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from scores.scheduler import LIMIT_S, SAVED
 from support.long import SEED, size
+from support.marks import plain_cases
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor.checks.run import run_checks
@@ -24,6 +25,7 @@ from food.pacemaker.cib import Cib, is_false, is_true, seconds
 from food.pacemaker.facts.model import food_resources
 from food.pacemaker.node_state import NodeState, get_node_state, parse_node_state
 from food.pacemaker.tools import Instance
+from food.shared.cluster.cluster_options import NEW_NAMES, ClusterOptions
 
 BOOLEANS = ("true", "false", "Off", "N", "0", "yes", "disabled", "")
 DURATIONS = ("7", "90s", "1.5m", "2minutes", "3000MS", "4 sec", "PT1M5S", "pt9s", "-5", "1h", "soon", "")
@@ -35,6 +37,7 @@ VALUES = {
     "priority-fencing-delay": DURATIONS,
 }
 OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
+SET_NEW = "crm_attribute --name fencing-{0} --update {1} && crm_attribute --name {2} --delete".format
 NEVER = '<rule id="{0}-rule" score="0"><date_expression id="{0}-date" operation="lt" end="2001-01-01"/></rule>'
 
 
@@ -136,8 +139,8 @@ def findings(feature_set: str, values: dict[str, str]) -> dict[str, str]:
         (OLD, "false", "true", "pcs property set stonith-enabled=true"),
         (OLD, "true", "false", None),
         (NEW, "false", "true", None),
-        (NEW, "true", "false", "crm_attribute --name fencing-enabled --update true"),
-        ("3.21.0", "false", "false", "crm_attribute --name fencing-enabled --update true"),
+        (NEW, "true", "false", SET_NEW("enabled", "true", "stonith-enabled")),
+        ("3.21.0", "false", "false", SET_NEW("enabled", "true", "stonith-enabled")),
     ],
 )
 def test_new_names_count_from_3_0_2_on(feature_set: str, old: str, new: str, remedy: str | None) -> None:
@@ -145,6 +148,27 @@ def test_new_names_count_from_3_0_2_on(feature_set: str, old: str, new: str, rem
     assert findings(feature_set, values).get("fencing-off") == remedy
     _, state = parse_node_state(0, f'<cib crm_feature_set="{feature_set}">{nvset("options", values)}</cib>')
     assert (state.fencing_remedy if state.fencing_disabled else None) == remedy
+
+
+@plain_cases(1)
+@pytest.mark.parametrize("old", NEW_NAMES)
+def test_commands_leave_only_the_name_that_the_feature_set_prefers(old: str, tmp_path: Path) -> None:
+    """crm_attribute stores any name, so the installed one can run the commands for a later version."""
+    new = NEW_NAMES[old]
+
+    def options(feature_set: str, root: ET.Element) -> ClusterOptions:
+        root.set("crm_feature_set", feature_set)
+        return Cib(root).options
+
+    unset = SavedCib(tmp_path / "cib.xml", []).by_doctor().root
+    assert options(OLD, unset).command(old, "1") == f"pcs property set {old}=1"
+    assert options(NEW, unset).command(old, "1") == f"pcs property set {new}=1"
+    assert options(NEW, unset).name_in_effect(old) == new
+
+    saved = SavedCib(tmp_path / "cib.xml", [nvset(name, {old: "0"}) for name in ("first", "second")])
+    saved.run(options(NEW, saved.by_doctor().root).command(old, "1"))
+    pairs = saved.by_doctor().root.iterfind(".//crm_config//nvpair")
+    assert [(pair.get("name"), pair.get("value")) for pair in pairs] == [(new, "1")]
 
 
 @pytest.mark.parametrize(
@@ -168,7 +192,7 @@ def test_a_trusted_watchdog_is_found_and_unset(feature_set: str, old: str, new: 
         (OLD, "stop", "panic", "pcs property set fence-reaction=panic"),
         (OLD, "panic", "stop", None),
         (NEW, "stop", "panic", None),
-        (NEW, "panic", "stop", "crm_attribute --name fencing-reaction --update panic"),
+        (NEW, "panic", "stop", SET_NEW("reaction", "panic", "fence-reaction")),
     ],
 )
 def test_the_reaction_to_a_fencing_is_read_and_set_under_the_name_in_effect(

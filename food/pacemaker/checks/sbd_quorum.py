@@ -123,7 +123,8 @@ def examine_with_disk(facts: Facts, watchdog_s: int) -> Iterator[Finding]:
             f"{describe_mismatch(sync_s, watchdog_s)}, so sbd distrusts the quorum, and resets every node that"
             " loses its disks",
             f"To survive that, stop the cluster, and initialize the disks again with a watchdog timeout of {needed_s} s"
-            f" and a msgwait of {2 * needed_s} s. Fencing then takes that msgwait, which stonith-timeout must exceed",
+            f" and a msgwait of {2 * needed_s} s. Fencing then takes that msgwait,"
+            f" which {facts.cib.options.name_in_effect('stonith-timeout')} must exceed",
         )
 
 

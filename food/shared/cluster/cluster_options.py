@@ -1,7 +1,8 @@
 """Read Pacemaker's cluster options as Pacemaker does, and build the commands that change them.
 
 The guardian and the doctor both use this module. It imports nothing, so that the guardian starts fast.
-Callers name an option by its old name, such as `stonith-enabled`, which every version of Pacemaker knows.
+Callers name an option by its old name, such as `stonith-enabled`, which every version of Pacemaker knows. The
+commands use the name that the cluster's feature set prefers, because Pacemaker warns of a deprecated one.
 """
 
 from __future__ import annotations
@@ -80,8 +81,9 @@ class ClusterOptions:
         )
 
     def name_in_effect(self, name: str) -> str:
-        """Return the name under which the option has the value that `get` returns."""
-        return next((actual_name for actual_name, nvset in self._definitions(name) if not nvset.has_rule), name)
+        """Return the name under which the option has the value that `get` returns, or else its preferred name."""
+        names = (actual_name for actual_name, nvset in self._definitions(name) if not nvset.has_rule)
+        return next(names, self._names(name)[0])
 
     def overrides_by_rule(self, name: str) -> dict[str, str]:
         """Return the values that replace the result of `get` while a rule applies, by the ID of their set."""
@@ -94,21 +96,34 @@ class ClusterOptions:
 
     def command(self, name: str, value: str, *, has_pcs: bool = True) -> str:
         """Return the shell command that makes `value` take effect, or restores the default if `value` is empty."""
+        preferred = self._names(name)[0]
         definitions = self._definitions(name)
         without_rule = [(actual_name, nvset) for actual_name, nvset in definitions if not nvset.has_rule]
-        # pcs may lack a new name, and changes only the first set.
-        if has_pcs and without_rule in ([], [(name, self._first_in_document)]):
-            return f"pcs property set {name}={value}"
-        change = f"--update {value}" if value else "--delete"
-        commands = []
-        # Deleting only the value in effect would uncover the next one.
-        for actual_name, nvset in without_rule[:1] if value else reversed(without_rule):
+        # pcs changes only the first set. It accepts the names that the installed Pacemaker lists.
+        if has_pcs and without_rule in ([], [(preferred, self._first_in_document)]):
+            return f"pcs property set {preferred}={value}"
+
+        def crm_attribute(actual_name: str, nvset: NvSet | None, change: str) -> str:
             is_ambiguous = sum(other == actual_name for other, _ in definitions) > 1
-            set_name = f"--set-name {nvset.id} " if is_ambiguous else ""
-            commands.append(f"crm_attribute --name {actual_name} {set_name}{change}")
-        return " && ".join(commands) or f"crm_attribute --name {name} {change}"
+            set_name = f"--set-name {nvset.id} " if nvset and is_ambiguous else ""
+            return f"crm_attribute --name {actual_name} {set_name}{change}"
+
+        if not value:  # deleting only the value in effect would uncover the next one
+            commands = [crm_attribute(actual_name, nvset, "--delete") for actual_name, nvset in reversed(without_rule)]
+            return " && ".join(commands) or crm_attribute(preferred, None, "--delete")
+        in_effect = next((nvset for actual_name, nvset in without_rule if actual_name == preferred), None)
+        # The deprecated name goes last, so that the default never applies in between.
+        commands = [crm_attribute(preferred, in_effect, f"--update {value}")]
+        commands += [crm_attribute(other, nvset, "--delete") for other, nvset in without_rule if other != preferred]
+        return " && ".join(commands)
+
+    def _names(self, name: str) -> tuple[str, ...]:
+        """Return the names under which Pacemaker reads the option, the preferred one first."""
+        if name in NEW_NAMES and self.feature_set >= PACEMAKER_3_0_2:
+            return NEW_NAMES[name], name
+        return (name,)
 
     def _definitions(self, name: str) -> list[tuple[str, NvSet]]:
         """Return (name, set) for each nvpair that Pacemaker reads for the option, in order of precedence."""
-        names = (NEW_NAMES[name], name) if name in NEW_NAMES and self.feature_set >= PACEMAKER_3_0_2 else (name,)
+        names = self._names(name)
         return [(actual_name, nvset) for actual_name in names for nvset in self._sets if actual_name in nvset.values]
