@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import platform
 import random
 import shlex
 import shutil
@@ -16,7 +17,9 @@ import signal
 import subprocess
 import sys
 import time
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, replace
+from importlib.metadata import version
 from pathlib import Path
 
 import random_runs
@@ -27,7 +30,10 @@ from support.records import StageRecords
 RECORDS = ROOT / ".pytest_cache" / "runs"
 PYTHON_IN_NAMESPACE = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
-POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 0.2, 120.0, 20.0
+CAN_MEASURE_COVERAGE = sys.version_info < (3, 15)  # as SlipCover's marker in pyproject.toml says
+NO_TESTS_COLLECTED = 5  # pytest's exit code
+PROCESSORS_MAX = 8  # each lane collects all tests of a stage, so more lanes would gain little
+POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 0.2, 2.0, 20.0
 SAMPLE_S = 4.0  # a sample of the CPU time reads all of /proc
 # Per-test timeout by depth: a test that takes longer is considered hung.
 TEST_TIMEOUT_S = {"quick": 300, "plain": 300, "long": 900, "release": 14_400, "kubernetes": 1800, "machines": 2400}
@@ -36,7 +42,7 @@ FOOD_LONG = {"long": "yes", "release": "release"}
 
 @dataclass(frozen=True)
 class Stage:
-    """The tests that pytest selects with `arguments`, followed by `commands`."""
+    """The tests that pytest selects with `arguments`, or else `commands`."""
 
     name: str
     arguments: str = ""
@@ -44,6 +50,8 @@ class Stage:
     is_covered: bool = False
     has_own_network: bool = False  # so that lanes can use the same ports; needs root
     needs_root: bool = False
+    is_shared: bool = False  # by the lanes that more than two processors add
+    other_python: Path | None = None  # runs only the plain run's tests, at any depth
 
 
 def cluster(name: str, markers: str) -> Stage:
@@ -53,10 +61,11 @@ def cluster(name: str, markers: str) -> Stage:
 STYLE = Stage("style", commands=("ruff check .", "ruff format --check .", "mypy"))
 QUICK = Stage("quick", "tests/unit tests/simulator tests/manual tests/compatibility -m 'quick and not not_quick'")
 CORE = Stage("core", "tests/unit/core", is_covered=True)
-UNIT = Stage("unit", "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility")
-SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/search tests/scores")
+UNIT_TESTS = "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility"
+UNIT = Stage("unit", UNIT_TESTS, has_own_network=True, is_shared=True)
+SIMULATOR = Stage("simulator", "tests/model tests/simulator tests/search tests/scores", is_shared=True)
 PROCESS_TESTS = "tests/faults tests/processes --ignore=tests/processes/install"
-PROCESSES = Stage("processes", f"{PROCESS_TESTS} -m 'not alone'", has_own_network=True)
+PROCESSES = Stage("processes", f"{PROCESS_TESTS} -m 'not alone'", has_own_network=True, is_shared=True)
 ALONE = Stage("alone", f"{PROCESS_TESTS} -m alone", has_own_network=True)
 INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
 THREE_NODES = cluster("three-nodes", "three_nodes and not alone")
@@ -65,12 +74,20 @@ TWO_NODES = cluster("two-nodes", "two_nodes")
 OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or kubernetes)")
 KUBERNETES = cluster("kubernetes", "kubernetes")
 MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
+NEWEST_PYTHON = replace(
+    PROCESSES,
+    name="python-3.15",
+    arguments=f"tests/unit tests/compatibility {PROCESSES.arguments}",
+    other_python=ROOT / ".venv/3.15/bin/python",
+)
 
+# The lanes for two processors. Each lane that joins a stage collects its tests again, which for UNIT takes long.
 LANES = {
+    "style": [[STYLE]],
     "quick": [[STYLE], [QUICK]],
     "plain": [
-        [THREE_NODES, CORE, PROCESSES, SIMULATOR],
-        [TWO_NODES, PROCESSES, SIMULATOR],
+        [THREE_NODES, OWN_CLUSTERS, CORE, PROCESSES, SIMULATOR],
+        [TWO_NODES, PROCESSES, SIMULATOR, UNIT],
         [STYLE, INSTALL, PROCESSES, SIMULATOR],
         [UNIT, PROCESSES, SIMULATOR],  # the simulator never waits, so it keeps the cores busy until the end
     ],
@@ -83,29 +100,36 @@ LANES = {
     "kubernetes": [[KUBERNETES]],
     "machines": [[MACHINES]],
 }
-LANES["release"] = LANES["long"]
+LANES["release"] = [[*lane, NEWEST_PYTHON] for lane in LANES["long"]]
 # These run once all lanes have finished. A cluster test that is marked `alone` must be a long one.
 LAST_STAGES = {"plain": [ALONE], "long": [CLUSTER_ALONE, ALONE], "release": [CLUSTER_ALONE, ALONE]}
 
 
+def lanes_for(depth: str, processors: int) -> list[list[Stage]]:
+    """Return the lanes of a run, whose number is in proportion to the processors."""
+    lanes = LANES[depth]
+    count = max(1, len(lanes) * min(processors, PROCESSORS_MAX) // 2)
+    if count < len(lanes):
+        return [[stage for lane in lanes[first::count] for stage in lane] for first in range(count)]
+    shared = [stage for stage in lanes[-1] if stage.is_shared]
+    return [*lanes, *[shared] * (count - len(lanes))]
+
+
 def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
     """Return a stage's command lines."""
-    found = [[PYTHON, "-m", *command.split()] for command in stage.commands]
-    if not stage.arguments:
-        return found
-    pytest = [
-        "-m",
-        "pytest",
-        "-q",
-        "--durations=5",
-        f"--timeout={TEST_TIMEOUT_S[depth]}",
-        *shlex.split(stage.arguments),
-    ]
-    if stage.is_covered:  # coverage needs all its tests in one run
+    if stage.commands:
+        return [[PYTHON, "-m", *command.split()] for command in stage.commands]
+    python = str(stage.other_python or PYTHON)
+    launcher = [python]
+    if stage.has_own_network and os.geteuid() == 0:
+        launcher = ["env", f"FOOD_TEST_PYTHON={python}", str(PYTHON_IN_NAMESPACE)]
+    if stage.other_python:
+        launcher = ["env", "FOOD_LONG=no", *launcher]
+    if stage.is_covered and CAN_MEASURE_COVERAGE:
         # Without this option, SlipCover patches private functions of pytest, only to measure the tests themselves.
-        return [[PYTHON, "-m", "slipcover", "--dont-wrap-pytest", *pytest], *found]
-    python = str(PYTHON_IN_NAMESPACE) if stage.has_own_network and os.geteuid() == 0 else PYTHON
-    return [[python, *pytest, f"--records={records / stage.name}"], *found]
+        launcher += ["-m", "slipcover", "--dont-wrap-pytest"]
+    options = ["-q", "--durations=5", f"--timeout={TEST_TIMEOUT_S[depth]}", f"--records={records / stage.name}"]
+    return [[*launcher, "-m", "pytest", *options, *shlex.split(stage.arguments)]]
 
 
 class StageRun:
@@ -115,8 +139,10 @@ class StageRun:
         self.name, self.log = stage.name, records / f"{stage.name}.{lane}.log"
         self.records = StageRecords(records / stage.name)
         self.status: int | None = None
+        self.passed_commands = 0
+        self._runs_pytest = not stage.commands
         self.elapsed_s = self.cpu_s = 0.0
-        self._began_s = time.monotonic()
+        self.began_s = time.monotonic()
         self._commands = commands(stage, depth, records)
         self.log.write_text("")
         self._start()
@@ -136,14 +162,18 @@ class StageRun:
         CPU time is sampled before reaping, because the processes of a powered-off node are never reaped.
         """
         exited = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        if not exited and time.monotonic() - self._began_s < self.elapsed_s + SAMPLE_S:
+        if not exited and time.monotonic() - self.began_s < self.elapsed_s + SAMPLE_S:
             return
         seen_s = sum(descendants(self.process.pid).values())
         self.cpu_s += max(0.0, seen_s - self._seen_s)
-        self._seen_s, self.elapsed_s = seen_s, time.monotonic() - self._began_s
+        self._seen_s, self.elapsed_s = seen_s, time.monotonic() - self.began_s
         if not exited:
             return
         status = self.process.wait()
+        if self._runs_pytest and status == NO_TESTS_COLLECTED:
+            status = 0
+        if not self._runs_pytest and not status:
+            self.passed_commands += 1
         if self._commands and not status:
             self._start()
             return
@@ -158,9 +188,9 @@ class StageRun:
 
     def progress(self) -> str:
         if self.records.failed.exists():
-            return f"{self.name}: FAILING, see {os.path.relpath(self.records.failed)}"
+            return f"{self.name} (FAILING)"
         passed = self.records.passed_tests()
-        return f"{self.name}: {len(passed)} passed" if passed else self.name
+        return f"{self.name} ({len(passed)} passed)" if passed else self.name
 
     def stop(self) -> None:
         """Stop the stage: first with SIGINT, which lets pytest tear down its clusters, then with SIGKILL."""
@@ -170,48 +200,80 @@ class StageRun:
                 self.process.wait(STOP_TIMEOUT_S)
 
 
-def summary(shares: list[StageRun]) -> str:
-    """Return the result of a stage, with the summed times of the lanes that shared it."""
-    verdict = "FAILED" if any(share.status for share in shares) else "passed"
-    elapsed_s, cpu_s = sum(share.elapsed_s for share in shares), sum(share.cpu_s for share in shares)
-    return f"{shares[0].name:<13} {verdict}  {elapsed_s:5.0f} s, {cpu_s:5.0f} s of CPU time"
+class StageResult:
+    """The outcome of a stage, over the lanes that shared it. A command counts as one test."""
+
+    def __init__(self, shares: list[StageRun]) -> None:
+        records = shares[0].records
+        self.name = shares[0].name
+        self.failed_logs = [share.log for share in shares if share.status]
+        self.passed = len(records.passed_tests()) + sum(share.passed_commands for share in shares)
+        self.skip_reasons = list(records.tests_with("skipped").values())
+        self.failed = len(records.tests_with("failed"))
+        if self.failed_logs and not self.failed:  # a command, the coverage, or pytest itself
+            self.failed = 1
+        ended_s = max(share.began_s + share.elapsed_s for share in shares)
+        self.elapsed_s = ended_s - min(share.began_s for share in shares)
+        self.cpu_s = sum(share.cpu_s for share in shares)
+
+    def report(self) -> str:
+        """Return the stage's line, followed by its output if it failed. Return "" if it had no test."""
+        counts = {"passed": self.passed, "failed": self.failed, "skipped": len(self.skip_reasons)}
+        tests = ", ".join(f"{count} {outcome}" for outcome, count in counts.items() if count)
+        if not tests:
+            return ""
+        verdict = "FAILED" if self.failed else "ok"
+        text = f"{self.name:<13} {verdict:<6} {self.elapsed_s:4.0f} s, {self.cpu_s:4.0f} s of CPU time: {tests}\n"
+        for log in self.failed_logs:
+            text += f"-- {os.path.relpath(log)}\n{log.read_text(errors='replace').rstrip()}\n\n"
+        return text
 
 
-def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageRun]:
-    """Run the lanes in parallel, print each stage's output when it finishes, and return the finished stages."""
+def show_progress(text: str) -> None:
+    """Replace the terminal's current line. A log file gets no progress."""
+    if sys.stdout.isatty():
+        print(f"\r\x1b[K{text[: shutil.get_terminal_size().columns - 1]}", end="", flush=True)
+
+
+def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageResult]:
+    """Run the lanes in parallel, and report each stage once all lanes have left it."""
+    lanes = [list(lane) for lane in lanes]
     running: dict[int, StageRun] = {}
-    finished: list[StageRun] = []
-    last_progress_s = time.monotonic()
+    finished: dict[str, list[StageRun]] = {}
+    results: list[StageResult] = []
+    last_progress_s = 0.0
     try:
         while running or any(lanes):
             for number, lane in enumerate(lanes):
                 while lane and number not in running:
                     stage = lane.pop(0)
-                    if all(share.name != stage.name for share in finished):  # otherwise its files are all taken
+                    if stage.name not in finished:  # otherwise its files are all taken
                         running[number] = StageRun(stage, depth, records, number)
             time.sleep(POLL_S)
             for number, share in list(running.items()):
                 share.poll()
-                if share.status is not None:
-                    if sum(other.name == share.name for other in running.values()) == 1:
-                        share.fail_if_unfinished()
-                    print(f"\n== {summary([share])}\n{share.log.read_text(errors='replace')}", end="", flush=True)
-                    finished.append(running.pop(number))
-            if running and time.monotonic() - last_progress_s > PROGRESS_S:
+                if share.status is None:
+                    continue
+                finished.setdefault(share.name, []).append(running.pop(number))
+                if all(other.name != share.name for other in running.values()):
+                    share.fail_if_unfinished()
+                    results.append(StageResult(finished[share.name]))
+                    show_progress("")
+                    print(results[-1].report(), end="", flush=True)
+            if sys.stdout.isatty() and time.monotonic() - last_progress_s > PROGRESS_S:
                 last_progress_s = time.monotonic()
-                print(
-                    f"\n== running: {', '.join(sorted({share.progress() for share in running.values()}))}", flush=True
-                )
+                show_progress(f"running {', '.join(sorted({share.progress() for share in running.values()}))}")
     finally:
+        show_progress("")
         for share in running.values():
             share.stop()
-    return finished
+    return results
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/run")
     depths = parser.add_mutually_exclusive_group()
-    for option in ("--quick", "--long", "--release", "--kubernetes", "--machines", "--etcd-suite"):
+    for option in ("--style", "--quick", "--long", "--release", "--kubernetes", "--machines", "--etcd-suite"):
         depths.add_argument(option, dest="depth", action="store_const", const=option.lstrip("-"))
     depths.add_argument("--random", type=float, metavar="MINUTES")
     parser.add_argument("--fast", action="store_true")
@@ -240,7 +302,9 @@ def prepare_run(depth: str, resume: bool) -> Path:
     elif not (records / "seed").exists():
         sys.exit(f"there is no {depth} run to resume: omit --resume")
     os.environ["FOOD_SEED"] = (records / "seed").read_text()
-    print(f"FOOD_SEED={os.environ['FOOD_SEED']}; the stages write to {records.relative_to(ROOT)}", flush=True)
+    libraries = f"pyzmq {version('pyzmq')}, msgpack {version('msgpack')}"
+    setup = f"Python {platform.python_version()}, {libraries}, FOOD_SEED={os.environ['FOOD_SEED']}"
+    print(f"{setup}; logs in {os.path.relpath(records)}", flush=True)
     return records
 
 
@@ -254,46 +318,61 @@ def main() -> int:
         os.environ["FOOD_SEED"] = os.environ.get("FOOD_SEED") or str(random.randrange(1 << 24))
         records = prepare_run("random", resume=False)
         return random_runs.main(args.random, int(os.environ["FOOD_SEED"]), records, has_lab=not args.fast)
-    records, lanes = prepare_run(args.depth, args.resume), LANES[args.depth]
+    records = prepare_run(args.depth, args.resume)
+    lanes = lanes_for(args.depth, len(os.sched_getaffinity(0)))
     if args.case:
         os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", args.case])
     last_stages = LAST_STAGES.get(args.depth, [])
     stages = dict.fromkeys(stage for lane in (*lanes, last_stages) for stage in lane)
     for stage in stages:
-        StageRecords(records / stage.name).start_run()
+        stage_records = StageRecords(records / stage.name)
+        stage_records.start_run()
+        if stage.is_covered:  # coverage needs all its tests in one run
+            stage_records.passed.unlink(missing_ok=True)
     skipped = [stage for stage in stages if stage.needs_root and (args.fast or os.geteuid() != 0)]
     if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, lanes would share ports
         lanes = [[stage for stage in stages if stage not in last_stages]]
     *lanes, last_lane = ([stage for stage in lane if stage not in skipped] for lane in (*lanes, last_stages))
     resume_command = " ".join(["tests/run", *(arg for arg in sys.argv[1:] if arg != "--resume"), "--resume"])
     try:
-        finished = run(lanes, args.depth, records) + run([last_lane], args.depth, records)
+        results = run(lanes, args.depth, records) + run([last_lane], args.depth, records)
     except KeyboardInterrupt:
-        print(f"\n!! INTERRUPTED. To resume: {resume_command}")
+        print(f"!! INTERRUPTED. To resume: {resume_command}")
         return 130
-    by_stage = ([share for share in finished if share.name == stage.name] for stage in stages if stage not in skipped)
-    print("\n== all stages", *map(summary, by_stage), sep="\n")
-    took = f"{time.monotonic() - began_s:.0f} s, {sum(share.cpu_s for share in finished):.0f} s of CPU time"
-    if failed := sorted({share.name for share in finished if share.status}):
-        print(f"\n!! FAILED: {', '.join(failed)} ({took}). To repeat only what failed: {resume_command}")
-    elif skipped and not args.fast:
-        print("\n!! The real-cluster tests DID NOT RUN: they need root. Nothing shows that food works under Pacemaker.")
-    else:
-        print(f"\n== PASSED{caveat(args)} ({took})")
-        return 0
-    return 1
+    passed = sum(result.passed for result in results)
+    failed = sum(result.failed for result in results)
+    errors = []
+    if failed:
+        names = ", ".join(result.name for result in results if result.failed)
+        errors.append(f"FAILED: {names}. To repeat only what failed: {resume_command}")
+    if skipped and not args.fast:
+        errors.append("The real-cluster tests DID NOT RUN: they need root. Run as root, or add --fast to omit them.")
+    elif not passed and not failed:
+        errors.append("NO TEST RAN: the options select none, or all were skipped.")
+    for note in notes(args, results):
+        print(f"note: {note}")
+    for error in errors:
+        print(f"!! {error}")
+    cpu_s = sum(result.cpu_s for result in results)
+    print(f"{passed} passed, {failed} failed in {time.monotonic() - began_s:.0f} s, {cpu_s:.0f} s of CPU time")
+    return 1 if errors else 0
 
 
-def caveat(args: argparse.Namespace) -> str:
-    if args.depth in ("quick", "kubernetes", "machines"):
-        return f", but most tests DID NOT RUN (--{args.depth})"
-    options = os.environ.get("PYTEST_ADDOPTS")  # which can deselect tests
-    caveats = {
-        ", WITHOUT the real cluster": args.fast,
-        ", over several resumed runs": args.resume,
-        f", with PYTEST_ADDOPTS={options}": options,
-    }
-    return "".join(text for text, applies in caveats.items() if applies)
+def notes(args: argparse.Namespace, results: list[StageResult]) -> list[str]:
+    """Return what the run has left out, so that nobody takes it for a complete one."""
+    reasons = Counter(reason for result in results for reason in result.skip_reasons)
+    found = [f"{count} skipped: {reason}" for reason, count in reasons.most_common()]
+    if not CAN_MEASURE_COVERAGE and any(result.name == CORE.name for result in results):
+        found.append("the core's coverage was not measured, because SlipCover needs Python 3.14 or older")
+    if args.depth in ("style", "quick", "kubernetes", "machines"):
+        found.append(f"--{args.depth} omits most tests")
+    if args.fast:
+        found.append("--fast omits the tests on a real cluster")
+    if args.resume:
+        found.append("--resume also counts the tests that passed in earlier runs")
+    if options := os.environ.get("PYTEST_ADDOPTS"):
+        found.append(f"PYTEST_ADDOPTS={options} may have deselected tests")
+    return found
 
 
 if __name__ == "__main__":

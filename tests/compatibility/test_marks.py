@@ -24,7 +24,8 @@ def expired(lines, release):
 
 
 def test_every_mark_names_the_previous_release():
-    argv = ["git", "-c", f"safe.directory={ROOT}", "grep", "-I", "--line-number", "--ignore-case", f"{WORD}:"]
+    sources = ["agent", "deploy", "food", "tests", "pyproject.toml", "README.md"]  # a source archive has no `git grep`
+    argv = ["grep", "-rI", "--line-number", "--ignore-case", "--exclude-dir=__pycache__", f"{WORD}:", *sources]
     found = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
     assert found.returncode in (0, 1), found.stderr  # 1: no match
     places = expired(found.stdout.splitlines(), PREVIOUS_RELEASE)

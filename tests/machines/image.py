@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from lab import LabError, layout, packages
+from support.older_versions import checkout
 from support.paths import ROOT
 
 CACHE = Path("/var/cache/food-machines")
@@ -57,8 +58,8 @@ def cached(kind: str, sources: Iterable[bytes], build: Callable[[Path], None]) -
 
 
 def contents(*paths: str) -> list[bytes]:
-    names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *paths, cwd=ROOT).splitlines()
-    return [name.encode() + (ROOT / name).read_bytes() for name in sorted(names) if (ROOT / name).is_file()]
+    files = sorted(file for path in paths for file in (ROOT / path, *(ROOT / path).rglob("*")) if file.is_file())
+    return [bytes(file.relative_to(ROOT)) + file.read_bytes() for file in files if "__pycache__" not in file.parts]
 
 
 def debian() -> Path:
@@ -111,7 +112,7 @@ def package(commit: str = "") -> Path:
             run(ROOT / "deploy/package", directory)
             return
         with tempfile.TemporaryDirectory() as tree:
-            run("sh", "-c", f"git archive {commit} | tar -x -C {tree}", cwd=ROOT)
+            checkout(commit, Path(tree))
             run(f"{tree}/deploy/package", directory, env=os.environ | {"SOURCE_DATE_EPOCH": str(LONG_AGO_S)})
 
     built = cached(f"package-{commit or 'checkout'}", [] if commit else contents(*PACKAGED), build)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import faulthandler
+import json
 import shutil
 import sys
 from itertools import chain, pairwise
@@ -20,16 +21,23 @@ class StageRecords:
 
     def __init__(self, directory: Path) -> None:
         self.passed, self.failed, self._taken = directory / "passed", directory / "failed", directory / "taken"
+        self._outcomes = directory / "outcomes"  # a line of JSON for each failure and each skipped test
         self._not_passed: set[str] = set()
 
     def start_run(self) -> None:
-        """Forget the last run's failures, and make all files available again."""
+        """Forget the last run's failures and skips, and make all files available again."""
         self.failed.unlink(missing_ok=True)
+        self._outcomes.unlink(missing_ok=True)
         shutil.rmtree(self._taken, ignore_errors=True)
         self._taken.mkdir(parents=True)
 
     def passed_tests(self) -> set[str]:
         return set(self.passed.read_text().splitlines()) if self.passed.exists() else set()
+
+    def tests_with(self, outcome: str) -> dict[str, str]:
+        """Return the tests that have "failed" or were "skipped" in this run, each with the reason for a skip."""
+        lines = self._outcomes.read_text().splitlines() if self._outcomes.exists() else []
+        return {test: reason for found, test, reason in map(json.loads, lines) if found == outcome}
 
     def take(self, file: str) -> bool:
         """Reserve a test file for this process. Return False if another one was first."""
@@ -64,12 +72,26 @@ class StageRecords:
         """Fail with the threads' stacks if a thread that a test has left behind keeps Python from exiting."""
         faulthandler.dump_traceback_later(EXIT_TIMEOUT_S, exit=True, file=sys.__stderr__)
 
+    def pytest_collectreport(self, report: Any) -> None:
+        self._record_unless_passed(report)
+
     def pytest_runtest_logreport(self, report: Any) -> None:
-        if not report.passed:
-            self._not_passed.add(report.nodeid)
-        if report.failed:
-            with self.failed.open("a") as file:
-                print(f"== {report.nodeid}", report.longreprtext, *map("\n".join, report.sections), sep="\n", file=file)
+        self._record_unless_passed(report)
         if report.when == "teardown" and report.nodeid not in self._not_passed:
             with self.passed.open("a") as file:
                 print(report.nodeid, file=file)
+
+    def _record_unless_passed(self, report: Any) -> None:
+        if report.passed:
+            return
+        self._not_passed.add(report.nodeid)
+        reason = ""
+        if hasattr(report, "wasxfail"):
+            reason = f"expected to fail: {report.wasxfail}"
+        elif report.skipped:
+            reason = report.longrepr[2].removeprefix("Skipped: ")
+        with self._outcomes.open("a") as file:
+            print(json.dumps([report.outcome, report.nodeid, reason]), file=file)
+        if report.failed:
+            with self.failed.open("a") as file:
+                print(f"== {report.nodeid}", report.longreprtext, *map("\n".join, report.sections), sep="\n", file=file)
