@@ -20,7 +20,8 @@ from food.gateway.services.metrics import gauges
 pytestmark = pytest.mark.quick
 
 GENERATED = runpy.run_path(str(ROOT / "deploy" / "manual"))["all_files"]()
-COMMANDS = dict(commands(parser()))
+PARSER = parser()
+COMMANDS = dict(commands(PARSER))
 
 
 @pytest.mark.parametrize("path", GENERATED)
@@ -46,7 +47,7 @@ def test_the_metrics_reference_has_the_gauges_that_depend_on_a_known_value() -> 
 def test_every_command_has_an_example_that_it_accepts(name: str) -> None:
     example = (COMMANDS[name].epilog or "").removeprefix("Example: foodctl ")
     assert example.startswith(name)
-    assert callable(parser().parse_args(shlex.split(example)).run)
+    assert callable(PARSER.parse_args(shlex.split(example)).run)
 
 
 @pytest.mark.parametrize(

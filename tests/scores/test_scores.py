@@ -360,9 +360,7 @@ def play(scenario: Scenario, scratch: Path) -> None:
 # The plain test run plays all scenarios that a defect below needs, and one of each kind that its cluster tests lack.
 PLAIN_RUN = {
     "a backup that lags is not chosen",
-    "a backup that is cut off is not chosen",
     "everybody is cut off",
-    "the primary's daemon dies",
     "the primary's node on standby",
     "a promote fails: another node is promoted",
     "deposed: the score goes at once",

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import pytest
 from support.long import SEED, size
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from simulator import invariants
 from simulator.counting import Counting
@@ -130,7 +130,8 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     assert int(found[1]) == 1 or arguments[0] == "--minutes"
 
 
-@pytest.mark.parametrize("name", list(DEFECT_SEEDS)[:: size(8, 1, 1)])
+@plain_cases(1)
+@pytest.mark.parametrize("name", DEFECT_SEEDS)
 def test_recorded_seed_exposes_its_defect(name: str) -> None:
     """If a change has altered the runs, `simulate --defects` finds new seeds."""
     recorded = DEFECT_SEEDS[name]
