@@ -163,7 +163,8 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
         for earlier in files.earlier_prefix_paths(options.prefix, source.origin.revision, but=saved_path):
             warn(f"this restore has run before. To go back to the keys before that run: {_command(options, earlier)}")
         if not difference.writes:
-            text = f"nothing was changed: no key needs to be restored{_describe_leased(difference)}"
+            keys = pluralize(current.totals.keys + current.leased, "key")  # 0 reveals a mistyped prefix
+            text = f"nothing was changed: the prefix has {keys}, and needs no restore{_describe_leased(difference)}"
             print_result(options, text, {**difference.counts, "saved": None, "undo": None})
             return 0
 
