@@ -9,6 +9,7 @@ from support.foodctl import Foodctl
 from support.imports import before_replace_step
 from support.interruptions import Killed, kill
 from support.long import SEED, size
+from support.marks import only_long
 
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
@@ -122,27 +123,29 @@ def test_giving_up_a_replacement_keeps_all_but_the_revisions_and_every_order(sto
     assert_only_revisions_are_new(unleased(store.rows()), unleased(former), above=revision)
 
 
-@pytest.mark.parametrize("source", ["food", "etcd", "history"])
 @pytest.mark.parametrize(
-    "words",
-    [["--prefix=app/"], ["--prefix=app/", "--without=app/1"], ["--prefix=app/", "--missing"]],
-    ids=" ".join,
+    ("source", "option"),
+    [
+        pytest.param(source, option, marks=() if source_number == option_number else only_long)
+        for source_number, source in enumerate(["history", "food", "etcd"])
+        for option_number, option in enumerate(["--output=text", "--without=app/1", "--missing"])
+    ],
 )
-def test_restore_of_a_prefix_writes_only_its_differences(store, source, words):
+def test_restore_of_a_prefix_writes_only_its_differences(store, source, option):
     original = {row[0]: row for row in store.back_up("food" if source == "history" else source)}
     source_words = ["--rev", store.cluster.state.revision] if source == "history" else ["saved"]
     store.fill(leases=(8,))
     store.write("txn", [], [["del", b"app/15", b"app/5"]], [])
     before, revision = {row[0]: row for row in store.rows()}, store.cluster.state.revision
-    store.foodctl("restore", "--yes", *source_words, *words, code=0)
+    store.foodctl("restore", "--yes", *source_words, "--prefix=app/", option, code=0)
     after = {row[0]: row for row in store.rows()}
     assert after != before
     for key in KEYS:
         wanted, former, found = original.get(key), before.get(key), after.get(key)
-        is_in_scope = key.startswith(b"app/") and not ("--without=app/1" in words and key.startswith(b"app/1"))
+        is_in_scope = key.startswith(b"app/") and not (option == "--without=app/1" and key.startswith(b"app/1"))
         is_leased = any(row and row[ROW_LEASE] for row in (wanted, former))
         is_equal = (wanted and wanted[1]) == (former and former[1])
-        if not is_in_scope or is_leased or is_equal or (former and "--missing" in words):
+        if not is_in_scope or is_leased or is_equal or (former and option == "--missing"):
             assert found == former
         elif wanted:
             assert found[1] == wanted[1] and found[ROW_REVISION] > revision and not found[ROW_LEASE]

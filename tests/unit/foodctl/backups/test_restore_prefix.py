@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from support.foodctl import Foodctl
 from support.interruptions import Killed, at_point
+from support.long import size
 from support.marks import only_long
 from support.users import WITH_ALICE
 
@@ -116,7 +117,8 @@ def test_interrupted_at_any_request_it_is_finished_without_the_history_and_undon
         reached.append(True)
         raise how
 
-    for point in count(0, 2 if isinstance(how, Unavailable) else 1):  # that error means that nothing was executed
+    step = 2 if isinstance(how, Unavailable) else size(2, 1, 1)  # that error only comes in place of a request
+    for point in count(0, step):
         world.reset()
         printed.clear()
         reached.clear()
@@ -176,7 +178,7 @@ def test_saved_files_are_durable_before_the_first_write(world, two_keys_at_a_tim
 def test_transactions_are_as_large_as_the_limits_allow(world, keys, value_bytes, transactions):
     limits = checked_rows.CHECKED_BYTES_MAX, rows.ROW_HEADER_BYTES
     assert limits == (restore_prefix.EXAMINED_BYTES_MAX, restore_prefix.ROW_BYTES)
-    many = {b"app/%d" % number: bytes(value_bytes) for number in range(keys)}
+    many = {b"app/%d" % number: b"v" * value_bytes for number in range(keys)}
     revision = world.set_prefix(many)
     deleted_at = world.set_prefix({})
     done = world.foodctl("restore", "--yes", "--rev", revision, "--prefix", "app/", code=0)
