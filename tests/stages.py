@@ -71,7 +71,8 @@ INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's
 THREE_NODES = cluster("three-nodes", "three_nodes and not alone")
 CLUSTER_ALONE = cluster("cluster-alone", "three_nodes and alone")
 TWO_NODES = cluster("two-nodes", "two_nodes")
-OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or kubernetes)")
+DEFAULT_PAIR = cluster("default-pair", "default_pair")
+OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or default_pair or kubernetes)")
 KUBERNETES = cluster("kubernetes", "kubernetes")
 MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
 NEWEST_PYTHON = replace(
@@ -86,14 +87,14 @@ LANES = {
     "style": [[STYLE]],
     "quick": [[STYLE], [QUICK]],
     "plain": [
-        [THREE_NODES, OWN_CLUSTERS, CORE, PROCESSES, SIMULATOR],
-        [TWO_NODES, PROCESSES, SIMULATOR, UNIT],
-        [STYLE, INSTALL, PROCESSES, SIMULATOR],
+        [THREE_NODES, TWO_NODES, PROCESSES, SIMULATOR],
+        [DEFAULT_PAIR, OWN_CLUSTERS, PROCESSES, SIMULATOR, UNIT],
+        [STYLE, INSTALL, CORE, PROCESSES, SIMULATOR],
         [UNIT, PROCESSES, SIMULATOR],  # the simulator never waits, so it keeps the cores busy until the end
     ],
     "long": [
         [THREE_NODES, OWN_CLUSTERS, PROCESSES],
-        [TWO_NODES, OWN_CLUSTERS, PROCESSES],
+        [DEFAULT_PAIR, TWO_NODES, OWN_CLUSTERS, PROCESSES],
         [INSTALL, PROCESSES, OWN_CLUSTERS],
         [STYLE, CORE, UNIT, SIMULATOR, PROCESSES, OWN_CLUSTERS],  # two clusters alone keep only one core busy
     ],

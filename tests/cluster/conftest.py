@@ -13,10 +13,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster import readme
+from cluster.deployment import prepare_etcd_port
 from cluster.operations import RESOURCE, Cluster, new_cluster
-from lab import Lab, LabError
+from cluster.takeovers import wait_takeover_ready
+from lab import Lab, LabError, witness
+from lab.initial_files import DEFAULT_TOKEN_MS
 
 MEASUREMENTS: list[str] = []
+MARKERS = {"cluster": "three_nodes", "two_nodes": "two_nodes", "default_pair": "default_pair"}  # by shared cluster
 SLOWEST_FILE = Path(__file__).with_name("test_upgrade.py")  # it runs first, or the other lanes would wait for it
 
 
@@ -44,9 +49,20 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Provide two nodes with fencing, food and two links between them."""
+    """Provide a plain pair with two links, created by the README's pcs command."""
     with new_cluster("two-nodes", 2, tmp_path_factory.mktemp("two-nodes"), links=2) as found:
-        found.create()
+        found.operator(*readme.CREATE_WITH_PCS.split())
+        found.settle()
+        yield found
+
+
+@pytest.fixture(scope="session")
+def default_pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Provide the default setup, created by the README's `foodctl setup`, with an etcd port for the client host."""
+    with new_cluster("default-pair", 2, tmp_path_factory.mktemp("default-pair"), token_ms=DEFAULT_TOKEN_MS) as found:
+        witness.start(found.lab)
+        witness.add_cluster(found.lab, "default-pair")
+        print(found.operator(*readme.SET_UP.split(), "--yes", *prepare_etcd_port(found)))
         yield found
 
 
@@ -79,6 +95,14 @@ def settled_pair(two_nodes: Cluster) -> Iterator[Cluster]:
     two_nodes.repair()
 
 
+@pytest.fixture
+def ready_pair(default_pair: Cluster) -> Cluster:
+    """Provide the default setup with both nodes in sync, no failure in crm_mon, and ready for a takeover."""
+    default_pair.repair()
+    wait_takeover_ready(default_pair)
+    return default_pair
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     outcome: Any = yield
@@ -94,7 +118,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path != SLOWEST_FILE)
     for item in items:
         if item.get_closest_marker("cluster"):
-            for fixture, marker in (("cluster", "three_nodes"), ("two_nodes", "two_nodes")):
+            for fixture, marker in MARKERS.items():
                 if fixture in item.fixturenames:
                     item.add_marker(marker)
             if os.geteuid() != 0:

@@ -70,6 +70,15 @@ def draw_hindrance(rng: random.Random, *, is_fenced: bool) -> Hindrance:
     return Hindrance(Cause.SLOW_START, rng.choice((5, 10)))
 
 
+def prepare_etcd_port(cluster: Cluster) -> list[str]:
+    """Issue certificates in the cluster's directory, install them on the nodes, and return food's parameters."""
+    issue(cluster.directory, SHARED_ADDRESS)
+    for node in cluster.lab.nodes:
+        for name in ("node.pem", "node.key", "ca.pem", "client.pem", "client.key"):
+            cluster.lab.run(node, ["tee", f"/etc/{name}"], input=(cluster.directory / name).read_text())
+    return [f"etcd_port={ETCD_PORT}", *(f"{parameter}=/etc/{name}" for parameter, name in CERTIFICATES.items())]
+
+
 class Deployment:
     def __init__(self, cluster: Cluster, setup: Setup) -> None:
         self.cluster, self.lab, self.setup = cluster, cluster.lab, setup
@@ -93,13 +102,7 @@ class Deployment:
 
     def create_with_etcd_port(self) -> None:
         """Set up a new lab whose nodes also serve etcd's API to the client host, with TLS."""
-        directory = self.cluster.directory
-        issue(directory, SHARED_ADDRESS)
-        for node in self.lab.nodes:
-            for name in ("node.pem", "node.key", "ca.pem", "client.pem", "client.key"):
-                self.lab.run(node, ["tee", f"/etc/{name}"], input=(directory / name).read_text())
-        files = (f"{parameter}=/etc/{name}" for parameter, name in CERTIFICATES.items())
-        self.create(f"etcd_port={ETCD_PORT}", "etcd_progress_s=1", *files)
+        self.create(*prepare_etcd_port(self.cluster), "etcd_progress_s=1")
 
     def set_up_food(self, *parameters: str) -> None:
         """Configure food and its address, unless that is done. Deleting the clone also deletes its constraints."""

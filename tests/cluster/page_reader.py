@@ -44,7 +44,7 @@ class Reader:
         for step in code.removeprefix(PROMPT).split(f"\n{PROMPT}"):
             self.cluster.settle()
             command, *printed = self.here(step).splitlines()
-            assert_shown(printed, self.run(host, command))
+            assert_shown(printed, self.run(host, f"exec 2>&1; {command}"))  # pcs prints its result to stderr
 
     def run(self, host: str, code: str) -> str:
         code = code.replace("_VERSION_all.deb", "_*_all.deb")  # the checkout has one build

@@ -25,7 +25,8 @@ def undisturbed(cluster: Cluster, primary: str) -> tuple[str, int, int]:
 PARTS = {"daemon": "killed by signal 9", "guardian": "its guardian was killed"}
 
 
-@pytest.mark.parametrize("part", ["daemon", pytest.param("guardian", marks=only_long)])
+@only_long
+@pytest.mark.parametrize("part", ["daemon", "guardian"])
 def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
     """Pacemaker moves the role without a monitor's help."""
     old = settled.primary()

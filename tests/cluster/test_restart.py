@@ -61,12 +61,12 @@ def either(request):
     return request.getfixturevalue(request.param)
 
 
-def test_a_node_restarts_itself_and_no_other(settled):
-    node, before, pids = settled.backups()[0], configuration(settled), daemons(settled)
-    primary = settled.primary()
-    assert restart(settled, node.upper(), node=node) == {"restarted": [node], "primary": primary, "dependents": []}
-    assert [name for name, pid in daemons(settled).items() if pid != pids[name]] == [node]
-    assert configuration(settled) == before and not settled.failures()
+def test_a_node_restarts_itself_and_no_other(ready_pair):
+    node, before, pids = ready_pair.backups()[0], configuration(ready_pair), daemons(ready_pair)
+    primary = ready_pair.primary()
+    assert restart(ready_pair, node.upper(), node=node) == {"restarted": [node], "primary": primary, "dependents": []}
+    assert [name for name, pid in daemons(ready_pair).items() if pid != pids[name]] == [node]
+    assert configuration(ready_pair) == before and not ready_pair.failures()
 
 
 @only_long

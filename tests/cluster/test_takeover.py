@@ -46,6 +46,7 @@ def ready(running):
     assert not running.failures()
 
 
+@only_long
 def test_writes_resume_before_the_fencing_ends_and_the_promote_only_confirms(settled):
     with settled.with_parameters(takeover_ms=1_000), settled.load() as load:
         wait_takeover_ready(settled)

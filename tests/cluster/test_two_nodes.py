@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from cluster import recipes
+from cluster import readme, recipes
 from cluster.nemesis.faults import Faults, named
 from cluster.nemesis.report import text
 from cluster.nemesis.soak import Soak
@@ -44,6 +44,12 @@ def loaded(settled_pair: Cluster) -> Iterator[tuple[Cluster, Load]]:
         Faults(settled_pair, operator_helps=False).recover()
     assert_clean(load)
     settled_pair.assert_converged()
+
+
+def test_the_readmes_commands_show_and_move_the_primary(loaded: tuple[Cluster, Load]) -> None:
+    cluster, load = loaded
+    readme.show_and_move(cluster)
+    wait_served(cluster, load)
 
 
 # --- One node dies ---
@@ -423,6 +429,7 @@ def test_food_is_started_outside_pacemaker(settled_pair: Cluster) -> None:
     cluster.assert_converged()
 
 
+@only_long
 def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
     """With deploy/recipes/two-nodes.pcs.sh, but with a delay that no busy machine uses up.
 

@@ -146,6 +146,16 @@ class EtcdLoadProcess:
         counts = Counter(call.endpoint for call in served)
         return all(counts[endpoint] >= calls for endpoint in self.endpoints)
 
+    def wait_for_write(self) -> None:
+        """Wait until any node has acknowledged a write that begins after this call."""
+        since = time.monotonic()
+
+        def has_written() -> bool:
+            assert self._process.poll() is None, self._log.read_text()
+            return any(call.start > since and call.has_written for call in self.history.read().calls)
+
+        eventually("an etcd port acknowledges a write", has_written)
+
     def wait_for_progress(self, calls: int = PROGRESS_WRITES) -> None:
         """Wait until every node has answered this many more calls. The timeout applies to each step, not to all."""
         since = time.monotonic()
