@@ -178,13 +178,18 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
         _show_plan(options, client, source, difference, files.directory)
         if not options.missing:
             confirm(options, "Restore the keys?")
-        for path, keys in to_save.items():
-            files.write_prefix(path, keys)
+        for path, contents in to_save.items():
+            files.write_prefix(path, contents)
 
         undo = _command(options, saved_path)
         warn(f"the current keys are saved. If this is interrupted, run it again here, or undo it with: {undo}")
         unwritten = _write(client, difference, f"run the same command again to finish, or undo it with: {undo}")
+    return _report(options, difference, unwritten, saved_path)
 
+
+def _report(options: argparse.Namespace, difference: Difference, unwritten: int, saved_path: str) -> int:
+    """Print the outcome and the command that undoes it, and return the exit code."""
+    undo = _command(options, saved_path)
     fields = {"saved": saved_path, "undo": undo}
     if unwritten:
         text = (
