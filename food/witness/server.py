@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import socket
 
 from food.guardian.processes import notify_systemd_ready_once
@@ -44,7 +43,6 @@ def serve(directory: Directory, address: str | None, port: int) -> None:
         _report(f"serving {directory.path} on {join_address(address, port)}")
         notify_systemd_ready_once()
 
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     daemon = StandaloneDaemon(settings, keys, lock, {**os.environ, "PYTHONPATH": PYTHON_PATH})
     try:
         reason = daemon.supervise(_report, on_promoted)

@@ -78,6 +78,21 @@ def test_the_dev_server_is_up_in_a_second(tmp_path: Path) -> None:
         assert processor_s(process.pid) < 1
 
 
+def test_further_signals_do_not_interrupt_the_cleanup(tmp_path: Path) -> None:
+    with dev(tmp_path) as process:
+        daemon = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()[0])
+        os.kill(daemon, signal.SIGSTOP)  # so that the cleanup waits for it
+        try:
+            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGTERM):
+                process.send_signal(number)
+                with pytest.raises(subprocess.TimeoutExpired):
+                    process.wait(0.1)
+        finally:
+            os.kill(daemon, signal.SIGCONT)
+        assert process.wait(HANG_TIMEOUT_S) == 0 and "Traceback" not in process.stderr.read()
+    assert not [*tmp_path.rglob("client.sock")]
+
+
 def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp_path: Path) -> None:
     value = bytes(900_000)
     for name in ("secrets", "msgpack"):
