@@ -6,6 +6,7 @@ from contextlib import suppress
 
 EXIT_UNAVAILABLE = 3  # "nothing was changed", as for a cluster that does not answer
 EXIT_OUTCOME_UNKNOWN = 4
+EXIT_INTERRUPTED = 130
 GC_THRESHOLD = 20_000  # a backup chunk has up to 10,000 rows, which need not be scanned for cycles
 PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msgpack")}
 
@@ -23,6 +24,14 @@ def _explain(error: ImportError) -> str:
 
 
 def main() -> int:
+    try:
+        return _import_and_run()
+    except KeyboardInterrupt:  # before the command has begun, which reports that itself
+        print("foodctl: interrupted", file=sys.stderr)
+        return EXIT_INTERRUPTED
+
+
+def _import_and_run() -> int:
     if sys.platform != "linux":
         print(f"foodctl needs Linux, and this is {sys.platform}: run it on a node, or in a container", file=sys.stderr)
         return EXIT_UNAVAILABLE

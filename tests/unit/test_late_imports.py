@@ -9,11 +9,11 @@ from support.paths import ROOT
 # These functions select the process's job, and import its modules before the work starts.
 AT_THE_START = {
     "__init__.py": {"__getattr__"},
-    "__main__.py": {"main", "_print_help"},
+    "__main__.py": {"_import_and_run", "_print_help"},
     "gateway/__main__.py": {"main", "check"},
     "daemon/fence_gate_command.py": {"main"},
     "daemon/storage/checks.py": {"check_start"},  # the daemon starts a new scrubber process for this check
-    "foodctl/__main__.py": {"main"},
+    "foodctl/__main__.py": {"_import_and_run"},
     "foodctl/pacemaker_commands.py": {"_doctor", "_reinit", "_restart", "_setup", "_switchover"},
     "foodctl/coordination.py": {"_run_command"},
     "foodctl/drill/arguments.py": {"_drill"},

@@ -186,3 +186,16 @@ def test_unwritable_output(cluster: FakeCluster, command: str, code: int) -> Non
     done = subprocess.run(argv, cwd=ROOT, env=env, pass_fds=[closed], capture_output=True, timeout=HANG_TIMEOUT_S)
     os.close(closed)
     assert done.returncode == code and b"Traceback" not in done.stderr, done
+
+
+@pytest.mark.parametrize("entry_point", ["food.foodctl.__main__", "food.__main__"])
+def test_ctrl_c_during_the_imports_prints_no_traceback(entry_point):
+    program = f"""
+import signal, sys
+from {entry_point} import main
+signal.signal(signal.SIGINT, signal.default_int_handler)
+sys.addaudithook(lambda event, args: event == "import" and args[0] == "argparse" and signal.raise_signal(signal.SIGINT))
+sys.exit(main())
+"""
+    done = subprocess.run([sys.executable, "-c", program, "dev", "--help"], cwd=ROOT, capture_output=True, text=True)
+    assert (done.returncode, done.stderr.partition(": ")[2]) == (130, "interrupted\n")
