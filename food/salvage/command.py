@@ -53,7 +53,7 @@ def main(argv: Sequence[str]) -> int:
     args = parser.parse_args(argv)
     install_exception_hooks()
     try:
-        make_stdout_private()  # the summary names keys
+        make_stdout_private("food salvage")  # the summary names keys
         print("\n".join(_salvage(args.data_dir, args.file, allow_damage=args.allow_damage)))
     except StoreCorrupt as error:
         return _failed(f"{error}" if args.allow_damage else f"{error}; with --allow-damage, the rest can be saved")

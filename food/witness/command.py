@@ -80,7 +80,7 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
     host, port = split_address(args.address)
     if ambiguity := describe_ambiguous_host(host):
         raise ValueError(ambiguity)
-    make_stdout_private()
+    make_stdout_private("food witness")
     with _connect(directory) as client:
         added = clusters.add(client, directory, args.name)
         port = port or _listening_port(client)
