@@ -62,6 +62,7 @@ def do_reinit(options: argparse.Namespace) -> int:
             warn(f"a store that was set aside earlier is in {path}")
         try:
             local = reinit.wait_for_new_store(lambda: make_client(options))
+            directory.end_run()
         except (FoodError, OSError) as error:
             raise OutcomeUnknown(f"the old store is set aside, but {error}") from None
     fields = {
@@ -162,6 +163,8 @@ class Reinit:
 
     def _is_store_replaced(self, local: LocalNode) -> bool:
         if local.own:
+            if local.primary and not local.conflict and self._directory.has_unfinished_run:
+                return True  # the new store may be a member by now
             # The record of a join outlasts an interrupted run, and means nothing once that store is a member.
             is_learner = local.row is not None and not local.row.voting and not local.conflict
             return local.has_new_store or (is_learner and self._directory.is_joining(local.own.store))
@@ -231,6 +234,7 @@ class Reinit:
 
     def _why_not_back(self, local: LocalNode) -> str:
         if local.own and local.own.store == self._old_store:
+            self._directory.end_run()  # or the next run would take that store for the new one
             raise Refused(
                 f"{self._node} runs with that store again, from a copy outside {self._directory.path}: check data_dir,"
                 " and run this command again"

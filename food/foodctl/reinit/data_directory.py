@@ -17,6 +17,7 @@ from food.shared.files.durable import replace_file
 LOCK_FILES = ("guardian.lock", "daemon.lock")  # in the run directory: see food/guardian/locks.py
 HISTORY_FILES = "changes-*"  # a new store would delete them
 JOINING_FILE = "reinit-joining"  # has the ID of a new store while it takes the old one's place in the member list
+RUN_FILE = "reinit-unfinished"  # lists the stores that were already set aside when an unfinished run began its move
 
 
 class DataDirectory:
@@ -47,10 +48,28 @@ class DataDirectory:
     def set_store_aside(self, why: str) -> Path:
         """Move the store into a new subdirectory, and return that. Raise BlockingIOError if food runs here."""
         with self._keeping_food_stopped(), self._as_owner():
+            earlier = "\n".join(self._names_set_aside).encode()
+            replace_file(self.path / RUN_FILE, earlier, 0o600, str(self.path / f"{RUN_FILE}.new"))
             location = quarantine.move_aside(self.path, why, time.strftime(quarantine.STAMP_FORMAT))
             for path in [*self.path.glob(HISTORY_FILES)]:
                 path.rename(location / path.name)
         return location
+
+    @property
+    def has_unfinished_run(self) -> bool:
+        """Whether a run has moved the store, but has not reported its success."""
+        with self._as_owner(), suppress(FileNotFoundError):
+            earlier = (self.path / RUN_FILE).read_text().splitlines()
+            return any(name not in earlier for name in self._names_set_aside)
+        return False
+
+    def end_run(self) -> None:
+        with self._as_owner():
+            (self.path / RUN_FILE).unlink(missing_ok=True)
+
+    @property
+    def _names_set_aside(self) -> list[str]:
+        return [path.name for path in self.stores_set_aside]
 
     def finish_interrupted_move(self) -> None:
         """Do what the daemon's next start would do after an interrupted move, unless food has started meanwhile."""
