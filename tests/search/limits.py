@@ -9,7 +9,6 @@ from simulator.limits import Limits
 
 from food.core import replica
 from food.core.catch_up import donor, fetcher, in_sync, join_throttle, throttle
-from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, ready, replica_state
 from food.core.requests import bulk_writes, hold, watches
 from food.core.roles import primary
@@ -32,7 +31,6 @@ UNDER_LOAD: Limits = {
     (iteration_budget, "LAG_STEP_WORK"): 1,
     (iteration_budget, "LAG_WORK_MAX"): 2,
     (leases, "EXPIRED_KEYS_MAX"): 1,
-    (memory_scrubber, "REMOVED_WORK_MAX"): 1,
     (watches, "SCAN_BACK_MAX"): 2,
     (watches, "SELECTED_CHANGES_MAX"): 2,
     (watches, "WATCHES_SERVED_MAX"): 1,

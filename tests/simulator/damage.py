@@ -1,14 +1,17 @@
 """Bits that flip in memory and on disk, and the operator of a pair that has lost a disk.
 
-Each node has at most one flipped bit in memory and one on disk at a time. In memory, the bit is anywhere in a
-row but its lease, with which a deletion would crash. No reply may be wrong because of it.
+Each node has at most one flipped bit in its state and one on disk at a time. In the state, the bit is anywhere in a
+key, in a lease's copy of a key, or in a row. Further bits flip in the history. No reply may be wrong because of them.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from food.core.state.rows import HASH_BYTES, ROW_HEADER_BYTES
+from support.bit_flips import private_key
+
+from food.core.state.checked_rows import is_event_intact
+from food.core.state.rows import HASH_BYTES, ROW_HEADER_BYTES, Row
 from simulator.budget import MISSED_MS
 from simulator.node import Node
 from simulator.operators import OperatorRequest
@@ -17,8 +20,8 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 BOTH_COPIES = 0.3  # share of flips that hit one key both in memory and on disk
+IN_HISTORY = 0.25  # chance of a further flip there
 OPERATOR_MS = 1_000
-LEASE_OFFSET = ROW_HEADER_BYTES - 8
 
 
 class Damage:
@@ -35,23 +38,58 @@ class Damage:
         if not sim.chaos:
             return
         node, chance = rng.choice(sim.nodes), rng.random()
-        if keys := sorted(node.running.local.state.rows if node.up else node.disk.rows):
+        with node.scrubber.flip_undone():
+            keys = sorted(map(private_key, node.running.local.state.rows if node.up else node.disk.rows))
+        if keys:
             key = rng.choice(keys)
             if node.up and chance < (1 + BOTH_COPIES) / 2:
                 self._flip_in_memory(node, key)
             if key in node.disk.rows and chance >= (1 - BOTH_COPIES) / 2:
                 self._flip_on_disk(node, key)
+        if node.up and rng.random() < IN_HISTORY:
+            self._flip_in_history(node)
         sim.after(sim.rng.randrange(sim.profile.flips_ms), self._flip_step)
 
     def _flip_in_memory(self, node: Node, key: bytes) -> None:
-        sim, row = self._sim, node.running.local.state.rows[key]
         if node.scrubber.memory_flip:
             return
-        parts = {"hash": (0, HASH_BYTES), "metadata": (HASH_BYTES, LEASE_OFFSET), "value": (ROW_HEADER_BYTES, len(row))}
-        part = sim.rng.choice(["hash", "metadata", *["value"] * (3 if row.size else 0)])
-        start, end = parts[part]
-        sim.count(f"{part} flipped in memory")
-        node.scrubber.flip_in_memory(key, sim.rng.randrange(8 * start, 8 * end))
+        rng = self._sim.rng
+        state = node.running.local.state
+        row = state.rows[key]
+        parts = {"hash": range(HASH_BYTES), "metadata": range(HASH_BYTES, ROW_HEADER_BYTES), "key": range(len(key))}
+        if row.size:
+            parts["value"] = range(ROW_HEADER_BYTES, len(row))
+        if row.lease:
+            parts["key of a lease"] = range(len(key))
+        part = rng.choice([*parts, "key"])
+        damaged = private_key(key) if "key" in part else row  # other nodes, the disk and clients may share the key
+        if part == "key":
+            state.rows[damaged] = state.rows.pop(key)
+            state.keys.remove(key)
+            state.keys.add(damaged)
+        elif part == "key of a lease":
+            state.leases[row.lease].keys.remove(key)
+            state.leases[row.lease].keys.add(damaged)
+        self._sim.count(f"{part} flipped in memory")
+        node.scrubber.flip_in_memory(key, damaged, 8 * rng.choice(parts[part]) + rng.randrange(8))
+
+    def _flip_in_history(self, node: Node) -> None:
+        """Flip a bit in the key or the old row of a recent change."""
+        rng = self._sim.rng
+        recent = node.running.local.state.recent
+        changes = recent._open_block.changes
+        if not changes:
+            return
+        position = rng.randrange(max(0, len(changes) - 10), len(changes))
+        revision, key, row, before = changes[position]
+        if not is_event_intact(key, None, before):
+            return
+        key = private_key(key)
+        before = before and Row(before)
+        changes[position] = revision, key, row, before
+        damaged = rng.choice([key, before or key])
+        self._sim.count("old key flipped in memory" if damaged is key else "old row flipped in memory")
+        node.scrubber.flip_in_history(damaged, rng.randrange(8 * len(damaged)))
 
     def _flip_on_disk(self, node: Node, key: bytes) -> None:
         if not node.scrubber.disk_flip and not node.disk.damaged:

@@ -84,8 +84,8 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "duplicates_applied_again": DefectSeed(3, None, "Violation: the state equals the log replayed up to the "),
     "a_key_forgotten_on_one_node": DefectSeed(0, None, "Violation: the state equals the log replayed up to the "),
     "rows_not_hashed_again": DefectSeed(8, "flips", "Violation: a flipped bit is found and repaired"),
-    "damaged_row_flushed": DefectSeed(5, "flips", "Violation: damage in memory never reaches the disk"),
-    "damaged_disk_quarantined": DefectSeed(1, "flips", "AssertionError: "),
+    "damaged_row_flushed": DefectSeed(14, "flips", "Violation: damage in memory never reaches the disk"),
+    "damaged_disk_quarantined": DefectSeed(0, "flips", "AssertionError: "),
     "reloaded_from_an_unverified_disk": DefectSeed(
         0, "flips", "Violation: the last copy that verifies is never overwri"
     ),

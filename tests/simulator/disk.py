@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import starmap
+from support.bit_flips import private_key
 
 from food.conditions.timeline import Event
 from food.core.memory_budget import LARGE
@@ -13,7 +13,7 @@ from food.core.raft.replica_state import Recovered
 from food.core.raft.snapshot import StagedChunk
 from food.core.state.machine import State
 from food.core.state.recent_changes import SavedHistory, UnsavedHistory
-from food.core.state.rows import Row, StateBuilder, StateMetadata, is_intact
+from food.core.state.rows import Row, StateBuilder, StateMetadata
 
 
 class Disk:
@@ -35,6 +35,7 @@ class Disk:
         self.staged: list[StagedChunk] = []  # chunks of an incomplete snapshot
         self.history: list[SavedHistory] = []  # oldest first
         self.marks: list[int | None] = []  # for each part: the revision up to which the history is complete
+        self.may_have_damaged_history = False
 
     @property
     def members(self) -> MemberList | None:
@@ -123,7 +124,9 @@ class Disk:
         if self.history:
             last = self.history[-1]
             since = max(last.since, self.marks[-1] or 0, last.changes[0][0] if last.changes else 0)
-        changes = [(revision, key, before and bytes(before)) for revision, key, _, before in unsaved.changes[::-1]]
+        changes = [
+            (revision, private_key(key), before and bytes(before)) for revision, key, _, before in unsaved.changes[::-1]
+        ]
         self.history.append(SavedHistory(since, changes, unsaved.jumps))
         self.marks.append(unsaved.revision)
         while len(self.history) > 1 and self.history[1].since <= unsaved.since:
@@ -164,8 +167,7 @@ class Disk:
         try:
             state.recent.restore(reversed(self.history), state.rows, state.compacted)
         except ValueError:  # the daemon then starts without a history, but only a flipped bit may cause that
-            old_rows = [(key, Row(row)) for part in self.history for _, key, row in part.changes if row]
-            if all(starmap(is_intact, old_rows)):
+            if not self.may_have_damaged_history:
                 raise
             self.history, self.marks = [], []
         log = Log(self.base, self.base_members, self.entries, self.epoch_starts)

@@ -6,18 +6,19 @@ bits were flipped, and compares the disk with the model.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from support.bit_flips import flip_bit
-from support.commands import copy_of
 
 from food.conditions.catalog import Code
 from food.core.integrity.memory_scrubber import ROW_BYTES
 from food.core.replica import StoreUnusable
-from food.core.state.machine import Changes
-from food.core.state.rows import HASH_BYTES, Row
+from food.core.state.machine import Changes, State
+from food.core.state.rows import Row
 from food.daemon.scrub.pace import Pace
 from food.daemon.scrub.record import DISK
 from food.daemon.scrub.scrubber import DISK_BURST_S, MustRestart, Parts, Scrubber
@@ -44,7 +45,7 @@ NO_WRONG_ADVICE = Rule("no operator is told to move away a store whose state is 
 
 class Flip(NamedTuple):
     key: bytes
-    row: Row  # the damaged object
+    row: bytes  # the damaged object, which is a row or a copy of the key
     bit: int
     step: int  # of the scrubber, when the bit flipped
 
@@ -93,19 +94,32 @@ class Scrubbing:
 
     def _forget_process(self) -> None:
         self.memory_flip: Flip | None = None  # while it still affects the current state
+        self._flipped_state: State | None = None  # a snapshot replaces the state, and with it the flipped bit
         self._was_memory_flipped = self._is_memory_damage_known = False
         self._is_checked_for_reload = False  # the disk was intact at a check after the memory was found damaged
         self._awaited_fencing_step = 0  # the last step in which the process had to stay for its peer's fencing
 
     # --- Faults ---
 
-    def flip_in_memory(self, key: bytes, bit: int) -> None:
-        row, invariants = self._node.running.local.state.rows[key], self._sim.invariants
-        flip_bit(row, bit)
-        self.memory_flip = Flip(key, row, bit, self._steps)
-        self._was_ever_flipped = self._was_memory_flipped = invariants.has_bit_flips = True
-        if bit >= 8 * HASH_BYTES:
-            invariants.flipped.add(self._node.disk.member.store)
+    def flip_in_memory(self, key: bytes, damaged: bytes, bit: int) -> None:
+        flip_bit(damaged, bit)
+        self.memory_flip = Flip(key, damaged, bit, self._steps)
+        self._flipped_state = self._node.running.local.state
+        self._was_ever_flipped = self._was_memory_flipped = self._sim.invariants.has_bit_flips = True
+
+    def flip_in_history(self, damaged: bytes, bit: int) -> None:
+        flip_bit(damaged, bit)
+        self._was_ever_flipped = self._sim.invariants.has_bit_flips = self._node.disk.may_have_damaged_history = True
+
+    @contextmanager
+    def flip_undone(self) -> Iterator[None]:
+        """Undo the flip in memory for a moment. The state must then be exactly right, or the damage has spread."""
+        flip = self.memory_flip
+        if flip:
+            flip_bit(flip.row, flip.bit)
+        yield
+        if flip:
+            flip_bit(flip.row, flip.bit)
 
     def flip_on_disk(self, key: bytes, bit: int) -> None:
         row = self._node.disk.rows[key] = Row(self._node.disk.rows[key])  # an image of the disk keeps the original
@@ -133,8 +147,6 @@ class Scrubbing:
 
     def before_start(self) -> None:
         """Forget the last process. If it ended before it could repair the disk, that is the loss of a disk."""
-        if self._was_memory_flipped:
-            self._sim.invariants.flipped.discard(self._node.disk.member.store)
         self._forget_process()
         if self.disk_flip:
             self._lose_disk_or_undo_flip()
@@ -208,9 +220,8 @@ class Scrubbing:
     def _check_flips(self) -> None:
         replica, flip = self._node.running, self.memory_flip
         state = replica.local.state
-        if flip and state.rows.get(flip.key) is not flip.row and copy_of(state).hash == state.hash:
+        if flip and state is not self._flipped_state:
             self.memory_flip = None
-            self._sim.invariants.flipped.discard(self._node.disk.member.store)
         elif flip and not self._is_memory_damage_known:  # a pass takes half as many steps as there are rows
             must(self._steps - flip.step <= 2 * len(state.rows) + FOUND_WITHIN_STEPS, REPAIRED_IN_TIME)
         if self._is_memory_damage_known and replica.primary and replica.pair.silent_peer(self._node.now):

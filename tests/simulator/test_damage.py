@@ -15,6 +15,7 @@ from simulator.simulation import run_without_history
 KINDS = {
     FLIPS: {
         *("value flipped in memory", "hash flipped in memory", "bit flipped on disk", "metadata flipped in memory"),
+        *(f"{part} flipped in memory" for part in ("key", "key of a lease", "old key", "old row")),
         *("memory damage healed in place", "reloaded", "disk repaired", "disk repaired from damaged memory"),
         *("both copies damaged", "stopped with both copies damaged"),
     },

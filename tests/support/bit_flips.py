@@ -12,10 +12,17 @@ from pathlib import Path
 
 def flip_bit(data, bit=-1):
     """Flip one bit of a bytes object or a row. A negative `bit` counts from the end; flip it again to undo that."""
-    assert len(data) > 1, "shorter objects are shared by the whole interpreter"
+    assert data and data is not (data + b" ")[:1], "a single byte is usually shared by the whole interpreter"
     offset, shift = divmod(bit % (8 * len(data)), 8)
     address = ctypes.cast(ctypes.c_char_p(data), ctypes.c_void_p).value
     ctypes.c_ubyte.from_address(address + offset).value ^= 0x80 >> shift
+
+
+def private_key(key):
+    """Return a copy of a key that shares no memory with it, and whose hash is cached as a dictionary leaves it."""
+    copy = bytes(bytearray(key))
+    hash(copy)
+    return copy
 
 
 def flip_in_process(pid, pattern):

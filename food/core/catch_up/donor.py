@@ -19,7 +19,7 @@ from food.core.raft.messages import Fetch, FetchChunk, FetchReply, Member
 from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import ITEM_BYTES, SnapshotSender
-from food.core.state.rows import RowDamaged
+from food.core.state.sorted_keys import RowDamaged
 
 RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one FetchReply per loop iteration, in which every client may add an entry. To keep up, a reply with

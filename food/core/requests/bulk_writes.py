@@ -172,9 +172,9 @@ def expected_work(state: State, op: str, args: list[Any], enough: int) -> int:
                 case ["put", *_]:  # the most common item, which needs no further pattern
                     pass
                 case ["del", bytes(first), None | bytes() as end] | [_, _, _, bytes(first), None | bytes() as end]:
-                    work += state.count(first, end)  # a deletion, or a compare [target, relation, operand, from, to]
+                    work += state.keys.estimate_between(first, end)  # a deletion, or a compare of a range
                 case ["get", bytes(first), None | bytes() as end, int(limit), _] if limit > 1:
-                    work += min(limit, state.count(first, end))
+                    work += min(limit, state.keys.estimate_between(first, end))
                 case ["txn", list(), list(), list()]:
                     lists += item[1:]
     return work

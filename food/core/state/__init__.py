@@ -5,6 +5,7 @@ transaction.py       several operations under one revision, within limits (trans
 deletion.py          a large deletion, which is prepared in steps and applied in one
 leases.py            keys that are deleted when their holder stops renewing
 rows.py              a key's value and metadata, which readers get only with a valid hash (checked_rows.py)
+sorted_keys.py       the keys in order, with a search that a damaged key cannot mislead
 recent_changes.py    the history, for watches and for reads at an older revision (historical_reads.py)
 users.py, access.py  users and roles; permission checks
 imports.py           loading another store's keys, with their revisions

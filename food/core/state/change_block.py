@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import NamedTuple
 
 from food.core.state.rows import Row
+from food.core.state.sorted_keys import check_keys, find_position
 
 CHANGE_BYTES = 230  # memory per change, including its share of an index but not its key and previous row
 
@@ -37,6 +37,8 @@ class KeyIndex(NamedTuple):
 
     @classmethod
     def of(cls, changes: list[PlainChange]) -> KeyIndex:
+        """Build the index. Raise RowDamaged if a key is damaged, because it would be sorted to the wrong place."""
+        check_keys([key for _, key, _, _ in changes])
         first = {key: before for _, key, _, before in reversed(changes)}
         keys = sorted(first)
         created = sorted([key for _, key, _, before in changes if before is None])
@@ -49,9 +51,9 @@ class KeyIndex(NamedTuple):
 
 
 def index_range(keys: list[bytes], start: bytes, end: bytes | None) -> range:
-    """Return the positions of the keys in [start, end) in a sorted list."""
-    first = bisect_left(keys, start)
-    return range(first, len(keys) if end is None else bisect_left(keys, end, first))
+    """Return the positions of the keys in [start, end) in a sorted list. Raise RowDamaged as `find_position` does."""
+    first = find_position(keys, start)
+    return range(first, len(keys) if end is None else max(first, find_position(keys, end)))
 
 
 class Block:

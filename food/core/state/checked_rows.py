@@ -1,34 +1,43 @@
 """Give rows to readers and commands only after checking them against their hashes (protocol.md, D3).
 
-Invariant: a row leaves the state, or decides a command, only after its hash was checked. A command checks all its rows
-before it changes anything, so damage is never its result. A blind put or deletion needs no check.
+Invariant: a result depends only on verified keys and rows. A command checks all that it reads, overwrites or deletes
+before it changes anything, so damage is never its result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from binascii import crc32
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 from food.conditions.refusals import Reason
 from food.core.state.commands import EXACT_LIMITS_VERSION, InvalidCommand
+from food.core.state.leases import Lease
 from food.core.state.rows import (
     Row,
-    RowDamaged,
     RowPage,
     cut_page,
-    has_flipped_bit,
     is_intact,
     is_key_damaged,
     split_intact,
 )
+from food.core.state.sorted_keys import RowDamaged, SortedKeys, has_flipped_bit
 
 CHECKED_BYTES_MAX = 32 * 1024 * 1024  # for one transaction or page: about 40 ms
 
 
 class State(Protocol):
     rows: dict[bytes, Row]
+    keys: SortedKeys
+    leases: dict[int, Lease]
+    applied: int
     log_version: int
     work: int
+    work_max: int
+
+
+class Unprepared(Exception):
+    """A command was not applied and changed nothing, because its preparation needs another loop iteration."""
 
 
 def checked_row(rows: Mapping[bytes, Row], key: bytes) -> Row | None:
@@ -40,6 +49,13 @@ def checked_row(rows: Mapping[bytes, Row], key: bytes) -> Row | None:
     elif not is_intact(key, row):
         raise RowDamaged(key)
     return row
+
+
+def check_lease_holds(leases: Mapping[int, Lease], lease_id: int, key: bytes) -> None:
+    """Raise RowDamaged unless the lease that an intact row names has the row's key. It may have its own copy of it."""
+    lease = leases.get(lease_id)
+    if lease is None or key not in lease.keys:
+        raise RowDamaged(key)
 
 
 def checked_page(keys: list[bytes], rows: Mapping[bytes, Row], bytes_max: int, keys_only: bool) -> RowPage:
@@ -90,3 +106,40 @@ class TransactionRows:
         """Check the `keys` that were found in [first, end). A single key is also checked if it seems to be missing."""
         for key in [first] if end == first + b"\0" else keys:
             self.get(key)
+
+
+class WrittenRows:
+    """Checks the keys that one command is about to create, overwrite or delete.
+
+    Their rows may hold gigabytes, so this can take several loop iterations.
+    """
+
+    def __init__(self) -> None:
+        self._applied = -1  # when `_verified_headers` was begun
+        self._verified_headers: dict[bytes, bytes] = {}  # copies, because a bit may flip between two iterations
+
+    def check(self, state: State, keys: Iterable[bytes], crcs: Mapping[bytes, int]) -> None:
+        """Raise RowDamaged if a write of one of `keys` would depend on damage, or Unprepared to continue later.
+
+        `crcs` has the CRCs of the unsaved rows, which are five times as fast to check as their hashes.
+        """
+        if self._applied != state.applied:
+            self._applied = state.applied
+            self._verified_headers = {}
+        hashed_bytes = 0
+        for key in keys:
+            row = state.rows.get(key)
+            if row is None:
+                state.keys.find(key)  # if the key only seems to be missing, it is a neighbor of its own place
+                continue
+            header = row.header
+            if self._verified_headers.get(key) != header:  # a write does not use the old value
+                if hashed_bytes > CHECKED_BYTES_MAX and state.work >= state.work_max:
+                    raise Unprepared
+                if not (key in crcs and crcs[key] == crc32(row, crc32(key))) and not is_intact(key, row):
+                    raise RowDamaged(key)
+                self._verified_headers[key] = header
+                hashed_bytes += len(row)
+                state.work += len(row) >> 10
+            if lease_id := row.lease:
+                check_lease_holds(state.leases, lease_id, key)

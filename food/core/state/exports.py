@@ -13,7 +13,7 @@ from typing import Any
 
 from food.core.state.leases import count_leased_keys
 from food.core.state.machine import Result, State
-from food.core.state.rows import HEADER_OF_ROW, ROW_HEADER_BYTES, Row
+from food.core.state.rows import Row, wire_rows
 
 EXPORTS_MAX = 4  # each export holds a copy of the rows that change before it reads them
 IDLE_MS = 10_000  # an export is discarded this long after its last request
@@ -119,20 +119,11 @@ class Export:
         return chunk_rows
 
     def _to_wire(self, keys: list[bytes], rows: list[Row | None]) -> list[Any]:
-        pairs = zip(keys, rows, strict=True)
+        exported = wire_rows(keys, rows)
         if self.initial_args == WHOLE:
-            return [  # `Row.to_wire` is inlined, because this loop takes most of the daemon's time in a backup
-                [key, row[ROW_HEADER_BYTES:], revision, created, version or 1, lease]
-                for key, row in pairs
-                if row
-                for _, revision, created, version, lease in [HEADER_OF_ROW(row)]
-            ]
+            return exported
         with_leased = bool(self.initial_args)
-        return [
-            [key, row[ROW_HEADER_BYTES:], header[1]]  # key, value and revision
-            for key, row in pairs
-            if row and (not (header := HEADER_OF_ROW(row))[4] or with_leased)  # [4] is the lease
-        ]
+        return [[key, value, revision] for key, value, revision, _, _, lease in exported if with_leased or not lease]
 
 
 class Exports:

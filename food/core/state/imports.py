@@ -184,6 +184,9 @@ class State(Keys, Protocol):
     def discard_stored_rows_at_next_flush(self) -> None:
         """Record that the state has no keys, so that the next flush drops all rows that are on disk."""
 
+    def check_written_keys(self, keys: Iterable[bytes]) -> None:
+        """Verify the keys that a command will add or remove, before it changes anything."""
+
     def load_row(self, key: bytes, row: Row | None) -> None:
         """Add a row, or remove it if `row` is None, without a new revision or a watch event."""
 
@@ -332,6 +335,7 @@ def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iter
     announced = state.imported  # the totals and the final revision that the client gave when the import began
     new_leases = {lease_id: ttl_ms for lease_id, ttl_ms in leases if lease_id not in state.leases}
     new_rows = {row[ROW_KEY]: row for row in rows if row[ROW_KEY] not in state.rows}
+    state.check_written_keys(new_rows)
     if (
         len(state.rows) + len(new_rows) > announced.keys
         or len(state.leases) + len(new_leases) > announced.leases
@@ -383,7 +387,9 @@ def _abort(state: State) -> int:
     """Delete one batch of an aborted import's keys, and return how many remain. At 0, the abort is complete."""
     if not state.imported.phase:
         raise _no_import_error()
-    for key in [*islice(keys_in(state, b"", None), CHANGED_KEYS_MAX)]:
+    keys = [*islice(keys_in(state, b"", None), CHANGED_KEYS_MAX)]
+    state.check_written_keys(keys)
+    for key in keys:
         state.load_row(key, None)
     if left := len(state.rows):
         state.set_import_progress(state.imported._replace(phase=ABORTING, users=b""))

@@ -12,13 +12,15 @@ from typing import Any, Protocol
 
 from food.core.state import historical_reads
 from food.core.state.access import AccessControl
+from food.core.state.checked_rows import is_event_intact
 from food.core.state.commands import Result
 from food.core.state.historical_reads import check_revision
 from food.core.state.leases import Lease
+from food.core.state.sorted_keys import RowDamaged
 from food.shared.wire import queries
 from food.shared.wire.unpack import is_uint63
 
-CHANGES_MAX = 5_000  # per part, plus the remaining changes of the last revision
+CHANGES_MAX = 5_000  # per part, where each KiB counts as one more, plus the remaining changes of the last revision
 
 
 class State(historical_reads.State, Protocol):
@@ -49,12 +51,15 @@ def query(state: State, args: list[Any]) -> Result:
 
 def _changes(state: State, after: int, to: int) -> queries.ChangesHash:
     changes_hash, reached = 0, after
-    for count, change in enumerate(state.recent.after(after)):
+    work_before = state.work
+    for change in state.recent.after(after):
         if change.revision > to:
             break
-        if count >= CHANGES_MAX and change.revision > reached:
+        if state.work - work_before >= CHANGES_MAX and change.revision > reached:
             return reached, changes_hash
+        if not is_event_intact(change.key, change.row, change.before):
+            raise RowDamaged(change.key)
         reached = change.revision
         changes_hash ^= (change.row.hash if change.row else 0) ^ (change.before.hash if change.before else 0)
-        state.work += 1
+        state.work += 1 + ((len(change.row or b"") + len(change.before or b"")) >> 10)
     return to, changes_hash

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from food.core.state.rows import HASH_BYTES
+from food.core.state.sorted_keys import check_keys
 from food.shared.wire import queries
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
@@ -27,7 +28,6 @@ from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
 LEASES_MAX = 16_000  # all of them must fit in one reply
-ONE_BIT_IDS = {-(2**63), *(1 << bit for bit in range(63))}  # a flipped bit can turn these into 0, which means no lease
 EXPIRY_OF = attrgetter("expires_ms")
 EXPIRY_CHECK_MS = 100  # how often the primary checks for expired leases
 LEASES_PER_MS = 100  # each check scans all leases, so it runs less often above 10,000 leases
@@ -62,19 +62,6 @@ class Lease:
 
 def count_leased_keys(leases: Mapping[int, Lease]) -> int:
     return sum(len(lease.keys) for lease in leases.values())
-
-
-def lease_holding(leases: Mapping[int, Lease], key: bytes, named_id: int) -> int:
-    """Return the ID of the lease that holds a key, or 0. `named_id` is the ID in its row, which may have a flipped bit.
-
-    A blind write does not verify the row. If it left the key in its lease, revoking that would delete a later key.
-    """
-    if named_id in leases and key in leases[named_id].keys:
-        return named_id
-    for lease_id in leases.keys() if named_id else leases.keys() & ONE_BIT_IDS:
-        if key in leases[lease_id].keys:
-            return lease_id
-    return 0
 
 
 def record_of(lease_id: int) -> int:
@@ -221,10 +208,15 @@ class LeaseClock:
         )
 
     def describe(self, lease_id: int, requested_ms: int, now_ms: int, with_keys: bool = True) -> queries.Lease | None:
-        """Return a lease's remaining time, TTL and keys, or None if it has expired or does not exist."""
+        """Return a lease's remaining time, TTL and keys, or None if it has expired or does not exist.
+
+        Raise RowDamaged instead of returning a damaged key.
+        """
         ttl_ms = self.renewed(lease_id, requested_ms, now_ms)
         if not ttl_ms:
             return None
         lease = self._leases[lease_id]
         remaining_ms = min(ttl_ms, self._countdown(lease_id, lease, requested_ms).expires_ms - requested_ms)
-        return remaining_ms, ttl_ms, sorted(lease.keys) if with_keys else []
+        keys = sorted(lease.keys) if with_keys else []
+        check_keys(keys)
+        return remaining_ms, ttl_ms, keys

@@ -205,6 +205,7 @@ def _clear(state: State, record: Replacement) -> int:
     """Delete the keys without a lease among the next CHANGED_KEYS_MAX keys, and return how many such keys remain."""
     assert record.saved_name, "keys would be deleted although they were not saved"
     keys = [*islice(keys_in(state, record.cursor, None), CHANGED_KEYS_MAX)]
+    state.check_written_keys(keys)
     state.work += len(keys) // 4
     for key in keys:
         if not state.rows[key].lease:
@@ -232,6 +233,7 @@ def _load_batch(state: State, record: Replacement, offset: int, rows: Sequence[S
     rows = [row if len(row) > 2 else (*row, 0, lowest, 1) for row in rows]
     if any(rank >= record.keys or created > lowest for _, _, rank, created, _ in rows):
         raise InvalidCommand("bad_request", "the replacement has higher ranks or creation revisions than announced")
+    state.check_written_keys(key for key, *_ in rows)
     skipped = 0
     for key, value, rank, created, version in rows:
         if key in state.rows:  # only keys with a lease were left when the old ones were deleted

@@ -14,7 +14,7 @@ from typing import Any
 from food.conditions.refusals import Reason
 from food.core.state.checked_rows import TransactionRows
 from food.core.state.commands import SCAN_MAX, InvalidCommand
-from food.core.state.rows import ROW_HEADER_BYTES, keys_in
+from food.core.state.rows import keys_in, value_bytes
 from food.core.state.transaction import (
     CHANGED_KEYS_MAX,
     COMPARED_KEYS_MAX,
@@ -81,7 +81,7 @@ def _bytes_of_own_puts_read(chosen: Chosen, gets: Sequence[Any]) -> int:
     """Return the size of the rows that the chosen branch puts, counted once for each get whose range has them."""
     puts = sorted((op[1], len(op[2] or b"")) for op in chosen.steps() if op[0] == "put")
     keys = [key for key, _ in puts]
-    bytes_before = [0, *accumulate(READ_ROW_BYTES + len(key) + value_bytes for key, value_bytes in puts)]
+    bytes_before = [0, *accumulate(READ_ROW_BYTES + len(key) + size for key, size in puts)]
     total = 0
     for get in gets:
         first, end = span(get[:2])
@@ -97,7 +97,7 @@ def _check_reads(state: State, gets: Sequence[Any], bytes_left: int, rows: Trans
         keys = [*islice(keys_in(state, first, end), min(limit, SCAN_MAX))]
         size = READ_ROW_BYTES * len(keys) + sum(map(len, keys))
         if not keys_only:
-            size += sum(map(len, map(state.rows.__getitem__, keys))) - ROW_HEADER_BYTES * len(keys)
+            size += value_bytes(keys, state.rows)
         state.work += 1 + (min(size, READ_BYTES_MAX) >> 10)  # also if the transaction is refused
         bytes_left -= size
         if bytes_left < 0:

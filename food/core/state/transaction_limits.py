@@ -17,7 +17,7 @@ from food.conditions.refusals import Reason
 from food.core.state import transaction
 from food.core.state.checked_rows import TransactionRows
 from food.core.state.commands import KEY_BYTES_MAX, SCAN_MAX, InvalidCommand
-from food.core.state.rows import ROW_HEADER_BYTES, keys_in
+from food.core.state.rows import keys_in, value_bytes
 from food.core.state.transaction import READ_BYTES_MAX, READ_ROW_BYTES, Chosen, State, span
 
 AFTER_ALL_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
@@ -47,6 +47,30 @@ def check_chosen(state: State, chosen: Chosen, rows: TransactionRows) -> None:
         else:
             dry_run.get(*args)
     dry_run.check_writes()
+
+
+def written_keys(state: State, chosen: Chosen) -> Iterable[bytes]:
+    """Return the keys that the chosen branch puts or deletes, up to as many as it may change.
+
+    Raise RowDamaged if a neighbor of a deleted range is damaged, because later operations may search there.
+    """
+    match chosen.ops:  # most transactions have one operation, and so no later search
+        case [["put", key, _, _]]:
+            return [key]
+        case [["del", *keys]]:
+            return islice(keys_in(state, *span(keys)), transaction.CHANGED_KEYS_MAX + 1)
+    put_keys = []
+    deleted = KeyRanges()  # ranges may overlap
+    for op in chosen.steps():
+        if op[0] == "put":
+            put_keys.append(op[1])
+        elif op[0] == "del":
+            first, end = span(op[1:])
+            stop = AFTER_ALL_KEYS if end is None else end
+            if first < stop:
+                deleted.add(first, stop)
+    deleted_keys = chain.from_iterable(state.keys.between(first, stop) for first, stop in deleted)
+    return islice(chain(put_keys, deleted_keys), transaction.CHANGED_KEYS_MAX + 1)
 
 
 def _check_what_puts_need(state: State, steps: Iterable[list[Any]], rows: TransactionRows) -> None:
@@ -121,7 +145,9 @@ class DryRun:
 
     def get(self, first: bytes, end: bytes | None, limit: int, keys_only: bool) -> None:
         """Count what a get returns. Raise InvalidCommand if that exceeds a limit."""
-        keys = [*islice(self._keys_in(first, end), min(limit, SCAN_MAX + 1))]
+        in_range = self._keys_in(first, end)
+        keys = [*islice(in_range, min(limit, SCAN_MAX + 1))]
+        next(in_range, None)  # verifies the key that the result names as the next one
         size = READ_ROW_BYTES * len(keys) + sum(map(len, keys))
         if not keys_only:
             size += self._value_bytes(keys)
@@ -168,9 +194,8 @@ class DryRun:
     def _value_bytes(self, keys: list[bytes]) -> int:
         """Return the total size of the values of `keys` after the operations so far."""
         unchanged_keys = [*filterfalse(self._put_bytes.__contains__, keys)]
-        row_bytes = sum(map(len, map(self._state.rows.__getitem__, unchanged_keys)))  # salvage reads these from disk
         new_bytes = sum(map(self._put_bytes.__getitem__, filter(self._put_bytes.__contains__, keys)))
-        return new_bytes + row_bytes - ROW_HEADER_BYTES * len(unchanged_keys)
+        return new_bytes + value_bytes(unchanged_keys, self._state.rows)
 
     def _existing_keys(self, ranges: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
         return chain.from_iterable(keys_in(self._state, first, end) for first, end in ranges)

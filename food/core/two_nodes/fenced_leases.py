@@ -16,6 +16,7 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.state import lease_owners
 from food.core.state.commands import LEASE_OWNERS_VERSION
 from food.core.state.leases import Lease, Owner
+from food.core.state.sorted_keys import has_flipped_bit
 from food.core.two_nodes.pair import Pair, PairObserver
 from food.shared.plurals import pluralize
 
@@ -99,7 +100,7 @@ class FencedLeases:
         if any(self._pending_uses.get(name, 0) > self._local.commit for name in names):
             return False  # that entry may tell another client that it holds the lease
         prefixes = self._local.environment.fenced_prefixes
-        return all(key.startswith(prefixes) for key in lease.keys)
+        return all(key.startswith(prefixes) and not has_flipped_bit(key) for key in lease.keys)
 
     def log_early_end(self, fenced: FencedBoot, lease_id: int) -> None:
         keys = pluralize(len(self._local.state.leases[lease_id].keys), "key")

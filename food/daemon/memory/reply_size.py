@@ -72,4 +72,6 @@ def _sizes(state: State, branches: list[Any]) -> Iterator[int]:
 def _range_bytes(state: State, first: bytes, end: bytes | None, limit: int, keys_only: bool) -> int:
     keys = [*islice(state.keys.irange(first, end, inclusive=(True, False)), min(limit, SAMPLE_KEYS_MAX))]
     size = sum(READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size) for key in keys)
-    return size if len(keys) < SAMPLE_KEYS_MAX else size * min(limit, state.count(first, end)) // SAMPLE_KEYS_MAX
+    if len(keys) < SAMPLE_KEYS_MAX:
+        return size
+    return size * min(limit, state.keys.estimate_between(first, end)) // SAMPLE_KEYS_MAX

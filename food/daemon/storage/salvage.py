@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Iterator, MutableMapping, Sequence
+from collections.abc import Iterable, Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -109,8 +109,7 @@ class _DiskKeys:
     def remove(self, key: bytes) -> None:
         pass
 
-    def irange(self, start: bytes, end: bytes | None, inclusive: tuple[bool, bool]) -> Iterator[bytes]:
-        assert inclusive == (True, False)
+    def between(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         return self._rows.between(start, end)
 
 
@@ -127,7 +126,10 @@ class _DiskState(State):
     def count(self, start: bytes, end: bytes | None) -> int:
         return self._disk.count(start, end)
 
-    def _record_change(self, key: bytes, old: Row | None, row: Row | None, is_old_verified: bool = False) -> None:
+    def check_written_keys(self, keys: Iterable[bytes]) -> None:
+        """Verify nothing, because no row stays in memory."""
+
+    def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         self._has_written = True
 
     def _run_large_deletion(self, keys: Span) -> Result:

@@ -72,6 +72,18 @@ def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
         assert food.get("precious").value == value and process.poll() is None
 
 
+@only_long
+def test_a_single_node_applies_a_put_over_a_damaged_key_after_its_repair(tmp_path: Path) -> None:
+    with dev(tmp_path) as process, Client(timeout_s=HANG_TIMEOUT_S) as food:
+        food.put("a key that must not change", "old")
+        on_disk(tmp_path / "data", lambda recovered: recovered.state.rows)
+        daemon = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()[0]
+        assert flip_in_process(daemon, b"a key that must not change")
+        food.put("a key that must not change", "new")
+        assert "damaged" in process.stdout.readline()
+        assert [item.value for item in food.items()] == [b"new"]
+
+
 @pytest.mark.alone  # on a busy machine, the same work takes more processor time
 def test_the_dev_server_is_up_in_a_second(tmp_path: Path) -> None:
     with dev(tmp_path) as process:

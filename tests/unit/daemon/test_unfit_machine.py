@@ -71,7 +71,7 @@ def test_without_the_hash_function_no_store_is_opened_or_quarantined(
     [
         (msgpack, "unpackb", TypeError("unexpected keyword argument 'use_list'"), "reinstall"),
         (msgpack, "unpackb", MemoryError(), "free memory"),
-        (state_machine, "SortedList", IndexError("pop from empty list"), "self-test"),
+        (state_machine, "SortedKeys", IndexError("pop from empty list"), "self-test"),
         (rows, "blake2b", ValueError("unsupported"), r"\(ValueError: unsupported\)"),
         (leases, "blake2b", ValueError("unsupported"), "unsupported"),
         (sqlite3, "connect", sqlite3.NotSupportedError("too old"), "NotSupportedError: too old"),

@@ -1,23 +1,24 @@
 """No flipped bit is served, and none decides a command (protocol.md, D3).
 
-The oracle is a twin of the state, in which no bit has flipped.
+test_random_flips.py has the general test. These are the limits, and how a node reports the damage.
 """
 
-from collections import Counter
-from random import Random
+from contextlib import nullcontext
 
 import pytest
 from support.bit_flips import flip_bit
-from support.commands import Machine
-from support.long import SEED, size
+from support.commands import Machine, command
 from support.marks import plain_cases
+from support.users import ALICE, MachineWithAuth
 from unit.core.sole_node import Node
 
 from food.conditions.refusals import Reason
-from food.core.state import checked_rows, transaction
-from food.core.state import machine as machine_module
+from food.core.state import checked_rows, recent_changes, transaction
+from food.core.state.checked_rows import Unprepared
 from food.core.state.commands import EXACT_LIMITS_VERSION, LOG_VERSION
-from food.core.state.rows import HASH_BYTES, ROW_HEADER_BYTES, RowDamaged
+from food.core.state.recent_changes import RecentChanges, SavedHistory
+from food.core.state.rows import ROW_HEADER_BYTES
+from food.core.state.sorted_keys import RowDamaged
 
 NAMES = [f"key{number}" for number in range(4)]
 ALL = [b"", None]
@@ -34,65 +35,6 @@ def filled(log_version):
     return machine, session
 
 
-def some_query(r, key):
-    revision = r.choice([0, 2])
-    return r.choice(
-        [
-            ("get", [key]),
-            ("gets", [key, b"absent"]),
-            ("rows", [*ALL, 9, r.random() < 0.5, revision]),
-            ("columns", [*ALL, 9, revision]),
-            ("txn", [[["value", "=", b"new value", key]], [["get", *ALL, 9, r.random() < 0.5]], []]),
-        ]
-    )
-
-
-def some_command(r, key):
-    target, operand = r.choice([("value", b"new value"), ("revision", 3), ("created", 2), ("version", 2)])
-    compare = [target, "=", operand, *r.choice([[key], ALL])]
-    return r.choice(
-        [
-            ("cas", key, 3, b"v"),
-            ("txn", [compare], [["put", key, b"right", 0]], []),
-            ("txn", [compare], [["put", b"ran", b"right", 0]], [["put", b"ran", b"wrong", 0]]),
-            ("txn", [], [["put", b"ran", b"", 0], ["get", key]], []),
-            ("txn", [], [["put", key, None, 0]], []),
-            ("txn", [], [["put", key, b"v", None]], []),
-        ]
-    )
-
-
-def contents(state):
-    return state.applied, state.revision, state.hash, state.pack_records(), [*state.sessions], len(state.rows)
-
-
-@plain_cases(1)
-@pytest.mark.parametrize("log_version", [EXACT_LIMITS_VERSION - 1, LOG_VERSION])
-def test_a_result_is_right_or_nothing_happens(log_version):
-    r, seen = Random(SEED), Counter()
-    for _ in range(size(600, 6_000, 30_000)):
-        (damaged, session), (twin, _) = filled(log_version), filled(log_version)
-        damaged("open"), twin("open")
-        key = r.choice(NAMES).encode()
-        change = next(change for change in damaged.state.recent.after(2) if change.key == key)
-        flipped = r.choice([change.row, change.row, change.before])
-        flip_bit(flipped, r.randrange(8 * len(flipped)))
-        is_query = r.random() < 0.5
-        request = some_query(r, key) if is_query else some_command(r, key)
-        before = contents(damaged.state)
-        results = []
-        try:
-            for machine in (damaged, twin):
-                results.append(machine.state.query(*request) if is_query else machine(*request, session=session, seq=1))
-        except RowDamaged:
-            assert contents(damaged.state) == before
-            seen[is_query, "found"] += 1
-        else:
-            assert results[0] == results[1] and contents(damaged.state) == contents(twin.state), request
-            seen[is_query, "not affected"] += 1
-    assert len(seen) == 4
-
-
 def with_current_row():
     return filled(LOG_VERSION)[0]
 
@@ -106,44 +48,30 @@ def with_row_of_log_version_1():
 
 @plain_cases(1)
 @pytest.mark.parametrize("with_row", [with_current_row, with_row_of_log_version_1])
-def test_a_blind_put_inherits_no_flipped_bit(with_row):
-    for bit in range(8 * HASH_BYTES, 8 * len(with_row().state.rows[b"key0"])):
-        damaged, twin = with_row(), with_row()
-        flip_bit(damaged.state.rows[b"key0"], bit)
-        assert damaged("put", b"key0", b"v") == twin("put", b"key0", b"v")
-        assert damaged.state.rows == twin.state.rows and damaged.state.hash == twin.state.hash
+def test_a_put_waits_for_the_repair_of_any_bit(with_row):
+    machine = with_row()
+    row = machine.state.rows[b"key0"]
+    for bit in range(8 * len(row)):
+        flip_bit(row, bit)
+        with pytest.raises(RowDamaged):
+            machine("put", b"key0", b"v")
+        flip_bit(row, bit)
+    assert machine("put", b"key0", b"v").status == 0
 
 
-@pytest.mark.parametrize("lease", [0, 1, 3, -(2**63)])
-@pytest.mark.parametrize(
-    "write",
-    [
-        ("put", b"key0", b"v"),
-        ("del", b"key0"),
-        ("txn", [], [["del", b"key0", b"key1"]], []),
-        ("txn", [], [["del", *ALL]], []),
-    ],
-    ids=["put over a large row", "deletion", "deletion of a range", "large deletion"],
-)
-def test_a_blind_write_takes_a_key_from_its_true_lease(write, lease, monkeypatch):
-    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 2)
-    monkeypatch.setattr(machine_module, "OVERWRITTEN_CHECK_BYTES_MAX", 0)
-
-    def after_write(flipped_bit):
-        machine = Machine(LOG_VERSION)
-        for lease_id in (1, 3, -(2**63)):
-            machine("grant", lease_id, 5_000)
-        machine("txn", [], [["put", b"key0", b"old", lease]], [])
-        machine("txn", [], [["put", b"key1", b"old", 1], ["put", b"key2", b"old", 0]], [])
-        state = machine.state
-        if flipped_bit:
-            flip_bit(state.rows[b"key0"], flipped_bit)
-        assert machine(*write).status == 0
-        return state.rows, state.hash, state.leased_bytes, [held.keys for held in state.leases.values()]
-
-    expected = after_write(None)
-    for bit in range(8 * ROW_HEADER_BYTES - 64, 8 * ROW_HEADER_BYTES):
-        assert after_write(bit) == expected
+@pytest.mark.parametrize("flipped", [None, b"key0", b"key3"], ids=["intact", "verified earlier", "verified last"])
+def test_large_rows_are_verified_in_several_iterations(flipped, monkeypatch):
+    monkeypatch.setattr(checked_rows, "CHECKED_BYTES_MAX", 1)
+    machine = filled(LOG_VERSION)[0]
+    machine.state.work_max = 0
+    for _ in NAMES[1:]:
+        with pytest.raises(Unprepared):
+            machine("revoke", LEASE)
+    if flipped:
+        flip_bit(machine.state.rows[flipped], 8 * ROW_HEADER_BYTES - 1)
+    with pytest.raises(RowDamaged) if flipped else nullcontext():
+        machine("revoke", LEASE)
+    assert len(machine.state.rows) == (len(NAMES) if flipped else 0)
 
 
 @pytest.mark.parametrize("query", [("get", [b"key1"]), ("txn", [[["version", "=", 0, b"key1"]], [], []])])
@@ -152,6 +80,40 @@ def test_a_key_with_a_flipped_bit_is_not_taken_for_absent(query):
     flip_bit(state.keys[1], 0)
     with pytest.raises(RowDamaged):
         state.query(*query)
+
+
+def test_a_write_does_not_fail_halfway_because_a_view_holds_a_damaged_key():
+    machine = filled(LOG_VERSION)[0]
+    view = machine.state.open_view()
+    machine("put", b"key2", b"newer")
+    flip_bit(*view._kept)
+    assert machine("put", b"key1", b"newer").status == 0
+    with pytest.raises(RowDamaged):
+        view.take(1_000, ROW_HEADER_BYTES)
+    keys, rows, _ = view.take(1_000, ROW_HEADER_BYTES, verify=False)  # a repair of the disk checks the state hash
+    assert rows[keys.index(b"key1")].value == b"new value"
+
+
+def test_a_large_deletion_does_not_sort_a_damaged_key_of_a_view(monkeypatch):
+    machine = filled(LOG_VERSION)[0]
+    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 2)
+    view = machine.state.open_view()
+    machine("put", b"key2", b"newer")
+    flip_bit(*view._kept, 0)
+    assert machine("txn", [], [["del", *ALL]], []).status == 0
+    with pytest.raises(RowDamaged):
+        view.take(1_000, ROW_HEADER_BYTES)
+
+
+def test_a_snapshot_notices_damage_to_a_key_that_it_has_listed():
+    machine = filled(LOG_VERSION)[0]
+    view = machine.state.open_view(records=False)
+    items = view.items()
+    next(items)
+    machine("del", b"key2")
+    flip_bit(*view._kept)
+    with pytest.raises(RowDamaged):
+        list(items)
 
 
 def test_the_time_for_checking_is_bounded(monkeypatch):
@@ -206,3 +168,65 @@ def test_a_watch_sends_no_deletion_of_a_damaged_key(node):
     node.run([("del", b"key")])
     flip_bit(next(node.state.recent.after(3)).key)
     assert node.watch(after=3).status == "busy"
+
+
+def watch_key(node, after):
+    node.replica.watch("e", [node.local.log.members.cluster, b"key", b"key\0", after], node.now)
+    node.turn()
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_a_watch_does_not_miss_a_change_whose_key_is_damaged(node, is_waiting):
+    if is_waiting:
+        watch_key(node, after=3)
+    node.state.apply(node.state.applied + 1, command("put", b"key", b"newest"))
+    flip_bit(next(node.state.recent.after(3)).key, 0)
+    if not is_waiting:
+        node.replica.watch("e", [node.local.log.members.cluster, b"key", b"key\0", 3], node.now)
+    node.replica.watches.send_due_replies(node.now, node.now)
+    assert [result.status for _, result in node.local.outbox.ready.replies] == ["busy"]
+
+
+def test_a_saved_history_with_a_damaged_key_is_not_loaded():
+    state = filled(LOG_VERSION)[0].state
+    change = next(state.recent.after(2))
+    saved = SavedHistory(2, [(change.revision, b"kez0", change.before)], [])
+    with pytest.raises(ValueError, match="contradicts"):
+        RecentChanges(state.revision).restore([saved], state.rows, 0)
+
+
+def test_a_reader_that_waits_for_an_index_reports_a_damaged_key(monkeypatch):
+    monkeypatch.setattr(recent_changes, "INDEXED_CHANGES_MAX", 1)
+    machine = Machine()
+    machine.state.recent.resize(100_000)
+    for number in range(3):
+        machine("put", b"key", bytes(10_000))
+        machine("put", b"other %d" % number, b"")
+    flip_bit(next(machine.state.recent.after(1)).key)
+    assert machine.state.query("count", [*ALL, 1]).status == "busy"
+    for _ in range(3):
+        machine.state.recent.tick()
+    with pytest.raises(RowDamaged):
+        machine.state.query("count", [*ALL, 1])
+
+
+def test_a_lease_lists_no_damaged_key(node):
+    node.run([("grant", LEASE, 60_000), ("txn", [], [["put", b"key", b"", LEASE]], [])])
+    flip_bit(*node.state.leases[LEASE].keys)
+    assert node.read("lease", LEASE).status == "no_quorum" and node.local.scrubber.damage
+
+
+def test_a_damaged_key_of_a_lease_decides_no_permission(node):
+    node.local.state = state = (machine := MachineWithAuth()).state
+    machine("grant", LEASE, 60_000)
+    machine("txn", [], [["put", b"key", b"", LEASE]], [])
+    flip_bit(*state.leases[LEASE].keys)
+    assert state.would_deny(ALICE, "revoke", [LEASE])
+    assert node.local.check_read_access(ALICE, "lease", [LEASE]).status == "no_quorum" and node.local.scrubber.damage
+
+
+def test_a_damaged_key_frees_no_space_below_the_quota(node):
+    node.set_quota(1)
+    flip_bit(node.state.keys[0])
+    result = node.write("txn", [], [["del", b"a", b"l"], ["put", b"new", b"", 0]], [])
+    assert result.status == "busy" and node.local.scrubber.damage

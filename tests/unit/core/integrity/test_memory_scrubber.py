@@ -12,7 +12,7 @@ from unit.core.sole_node import Node
 
 from food.core.integrity import memory_scrubber
 from food.core.integrity.memory_scrubber import FINDINGS_MAX, ROW_BYTES, MemoryScrubber
-from food.core.state.rows import HASH_BYTES, is_intact
+from food.core.state.rows import is_intact
 from food.core.state.transaction import CREATIONS_MIN
 
 pytestmark = pytest.mark.quick
@@ -62,6 +62,14 @@ def test_a_damaged_key_is_found_wherever_it_now_sorts(bit):
     machine, scrubber = filled()
     flip_bit(machine.state.keys[3], bit)
     assert not run_pass(scrubber) and scrubber.damage
+
+
+def test_a_damaged_key_of_a_lease_is_found():
+    machine, scrubber = filled()
+    machine("grant", 1, 60_000)
+    machine("txn", [], [["put", KEYS[3], b"", 1]], [])
+    flip_bit(*machine.state.leases[1].keys)
+    assert not run_pass(scrubber) and scrubber.damage.keys == (KEYS[3],)
 
 
 def test_a_step_is_bounded():
@@ -131,11 +139,10 @@ def test_damaged_users_are_found():
     assert not scrubber.step() and "users" in scrubber.damage.text
 
 
-def test_a_row_that_is_overwritten_after_its_hash_was_damaged_loses_nothing():
-    """The wrong bit is then in the state hash, and may already have been saved."""
+def test_one_wrong_bit_in_the_state_hash_loses_nothing():
+    """It may already have been saved."""
     machine, scrubber = filled()
-    flip_bit(machine.state.rows[KEYS[0]], 8 * HASH_BYTES - 1)
-    machine("put", KEYS[0], b"new")
+    machine.state.hash ^= 1
     wrong_hash = machine.state.hash
     assert copy_of(machine.state).hash == wrong_hash ^ 1
     assert run_pass(scrubber) and scrubber.take_findings()
@@ -159,7 +166,7 @@ def test_a_damaged_old_row_ends_the_watch_history_there():
     flip_bit(old_row)
     assert all(run_pass(scrubber) for _ in range(4))
     assert len(scrubber.take_findings()) == 1
-    assert (machine.state.recent.since, scrubber.suspect_index) == (revision, machine.state.applied)
+    assert machine.state.recent.since == revision
 
 
 def test_an_urgent_pass_runs_in_ticks_and_ends_despite_new_writes(monkeypatch):

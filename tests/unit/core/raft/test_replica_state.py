@@ -15,7 +15,6 @@ from support.long import SEED
 
 from food.conditions.timeline import Event
 from food.core.environment import Environment
-from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, replica_state
 from food.core.raft.local_metadata import NodeName
 from food.core.raft.log import ENTRY_BYTES, Log, pack_members
@@ -397,7 +396,6 @@ def test_skipping_the_flush_check_and_the_renewal_of_budgets_changes_nothing(mon
     # The oracle is a twin that does both in every iteration.
     monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 5)
     monkeypatch.setattr(replica_state, "FLUSH_BYTES", 8 * ENTRY_BYTES)
-    monkeypatch.setattr(memory_scrubber, "REMOVED_WORK_MAX", 1)
     monkeypatch.setattr(iteration_budget, "COMMAND_WORK_MAX", 4)
     steps = [
         lambda own: own.append([put_entry(own.log.last.index + 1)]),
@@ -421,7 +419,6 @@ def test_skipping_the_flush_check_and_the_renewal_of_budgets_changes_nothing(mon
         skipped_count += not local._may_flush_early
         twin._may_flush_early = twin.iteration.is_used = True
         assert local.take_ready(now_ms).save == twin.take_ready(now_ms).save
-        assert local.state.removed_rows == twin.state.removed_rows
         assert vars(local.iteration) | {"is_used": None} == vars(twin.iteration) | {"is_used": None}
     assert skipped_count
 

@@ -14,8 +14,8 @@ from food.conditions.timeline import FAILURE_LAG_S, ONGOING_MS, Cause, describe_
 from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
 from food.core.raft.messages import Append, FetchReply, PollReply
+from food.core.state.checked_rows import Unprepared
 from food.core.state.commands import TIMELINE_VERSION
-from food.core.state.deletion import Unprepared
 from food.core.two_nodes.proof import ProcessId
 from food.daemon.timeline.recorder import ANSWER_MS_MAX, ASK_AGAIN_MS, IDLE_ROWS_MAX
 from food.pacemaker.demotion import Explanation

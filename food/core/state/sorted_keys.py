@@ -1,0 +1,142 @@
+"""The keys in sorted order, with a search that a flipped bit in a key cannot mislead (protocol.md, D3).
+
+Invariant: the keys are in the order of their original names. So a search that ends between two intact keys has found
+the right place, whatever it has compared on its way.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterator, Sequence
+from itertools import filterfalse
+
+from sortedcontainers import SortedList
+
+
+class RowDamaged(Exception):
+    """A key or a row that a result would depend on does not match its hash."""
+
+    def __init__(self, key: bytes):
+        super().__init__(key)
+        self.key = key
+
+
+def has_flipped_bit(key: bytes) -> bool:
+    """Return whether a key differs from what it was when a dictionary first hashed it.
+
+    Python caches the hash of a bytes object, but computes that of a new memoryview.
+    """
+    return hash(key) != hash(memoryview(key))
+
+
+def checked_key(key: bytes) -> bytes:
+    """Return `key`. Raise RowDamaged if it has a flipped bit."""
+    if has_flipped_bit(key):
+        raise RowDamaged(key)
+    return key
+
+
+def check_keys(keys: Collection[bytes]) -> None:
+    """Raise RowDamaged if one of `keys` has a flipped bit. This is faster than `checked_key` for each."""
+    views: Iterator[memoryview] = map(memoryview, keys)
+    if sum(map(hash, keys)) != sum(map(hash, views)):
+        raise RowDamaged(next(filter(has_flipped_bit, keys)))
+
+
+def find_position(keys: Sequence[bytes], key: bytes) -> int:
+    """Return how many of the sorted `keys` are below `key`. Raise RowDamaged if a damaged one may have misled that."""
+    position = bisect_left(keys, key)
+    for neighbor in keys[max(0, position - 1) : position + 1]:
+        checked_key(neighbor)
+    return position
+
+
+Place = tuple[int, int]  # the number of one of SortedList's sublists, and a position in it
+
+
+class SortedKeys(SortedList):  # type: ignore[misc]
+    """Distinct keys in sorted order. Of the inherited methods, those that search do not verify their result.
+
+    A method raises RowDamaged, with nothing changed, only if a damaged key is next to the place that it needs. So a
+    command that has checked its places cannot fail halfway, although its own writes change the path of each search.
+
+    SortedList has no public way to insert at a given place, so this class works on its sublists, as SortedKeyList does.
+    """
+
+    def add(self, key: bytes) -> None:
+        if not self._len:
+            super().add(key)
+            return
+        number, position = self.find(key)
+        sublist = self._lists[number]
+        sublist.insert(position, key)
+        self._maxes[number] = sublist[-1]
+        self._expand(number)
+        self._len += 1
+
+    def remove(self, key: bytes) -> None:
+        """Remove a key that is intact, even if its neighbors are not."""
+        number, position = self._bisect(key)
+        found = self._lists[number][position : position + 1]
+        if found != [key] or has_flipped_bit(found[0]):
+            number, position = self._bisect_intact_keys(key)
+            if self._lists[number][position : position + 1] != [key]:
+                raise ValueError("a key is missing from the sorted keys")
+        self._delete(number, position)
+
+    def between(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        """Iterate over the keys whose original names are in [start, end). The caller must verify those that it uses."""
+        places = self._find_range(start, end)
+        return self._islice(*places[0], *places[1], reverse=False) if places else iter(())
+
+    def count_between(self, start: bytes, end: bytes | None) -> int:
+        places = self._find_range(start, end)
+        return self._loc(*places[1]) - self._loc(*places[0]) if places else 0
+
+    def estimate_between(self, start: bytes, end: bytes | None) -> int:
+        """Count the keys in [start, end) without verifying any, for a decision that affects no result."""
+        stop: int = len(self) if end is None else self.bisect_left(end)
+        first: int = self.bisect_left(start)
+        return max(0, stop - first)
+
+    def find(self, key: bytes) -> Place:
+        """Return the place of the first key that is not below `key`. Raise RowDamaged if a neighbor is damaged."""
+        if not self._len or not key:
+            return 0, 0
+        place = self._bisect(key)
+        if self._damaged_neighbor(*place):  # it may have misled the search, and be far from the right place
+            place = self._bisect_intact_keys(key)
+            if damaged := self._damaged_neighbor(*place):
+                raise RowDamaged(damaged)
+        return place
+
+    def _find_range(self, start: bytes, end: bytes | None) -> tuple[Place, Place] | None:
+        if not self._len or (end is not None and end <= start):
+            return None
+        return self.find(start), self._end if end is None else self.find(end)
+
+    @property
+    def _end(self) -> Place:
+        return len(self._lists) - 1, len(self._lists[-1])
+
+    def _bisect(self, key: bytes) -> Place:
+        number = bisect_left(self._maxes, key, 0, len(self._maxes) - 1)
+        return number, bisect_left(self._lists[number], key)
+
+    def _bisect_intact_keys(self, key: bytes) -> Place:
+        """Search slowly, and let each damaged key count as the last intact one before it."""
+
+        def intact_key_at(index: int) -> bytes:
+            return next(filterfalse(has_flipped_bit, self.islice(0, index + 1, reverse=True)), b"")
+
+        index = bisect_left(range(self._len), key, key=intact_key_at)
+        return self._pos(index) if index < self._len else self._end
+
+    def _damaged_neighbor(self, number: int, position: int) -> bytes | None:
+        sublist: list[bytes] = self._lists[number]
+        if position < len(sublist) and has_flipped_bit(sublist[position]):
+            return sublist[position]
+        if not position and not number:
+            return None
+        before: bytes = sublist[position - 1] if position else self._maxes[number - 1]
+        return before if has_flipped_bit(before) else None
