@@ -24,6 +24,7 @@ from food.core.state.rows import (
 from food.core.state.sorted_keys import RowDamaged, SortedKeys, has_flipped_bit
 
 CHECKED_BYTES_MAX = 32 * 1024 * 1024  # for one transaction or page: about 40 ms
+SMALL_ROW_BYTES = 1024  # one command's rows up to this size are verified in a single step
 
 
 class State(Protocol):
@@ -132,13 +133,15 @@ class WrittenRows:
             if row is None:
                 state.keys.find(key)  # if the key only seems to be missing, it is a neighbor of its own place
                 continue
-            header = row.header
-            if self._verified_headers.get(key) != header:  # a write does not use the old value
+            if len(row) <= SMALL_ROW_BYTES:
+                if not is_intact(key, row):
+                    raise RowDamaged(key)
+            elif self._verified_headers.get(key) != row.header:  # a write does not use the old value
                 if hashed_bytes > CHECKED_BYTES_MAX and state.work >= state.work_max:
                     raise Unprepared
                 if not (key in crcs and crcs[key] == crc32(row, crc32(key))) and not is_intact(key, row):
                     raise RowDamaged(key)
-                self._verified_headers[key] = header
+                self._verified_headers[key] = row.header
                 hashed_bytes += len(row)
                 state.work += len(row) >> 10
             if lease_id := row.lease:

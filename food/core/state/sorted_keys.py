@@ -75,10 +75,10 @@ class SortedKeys(SortedList):  # type: ignore[misc]
         self._len += 1
 
     def remove(self, key: bytes) -> None:
-        """Remove a key that is intact, even if its neighbors are not."""
+        """Remove a key that is intact, even if its neighbors are not. A damaged one may look like it by now."""
         number, position = self._bisect(key)
-        found = self._lists[number][position : position + 1]
-        if found != [key] or has_flipped_bit(found[0]):
+        sublist = self._lists[number]
+        if position == len(sublist) or sublist[position] != key or hash(sublist[position]) != hash(key):
             number, position = self._bisect_intact_keys(key)
             if self._lists[number][position : position + 1] != [key]:
                 raise ValueError("a key is missing from the sorted keys")
@@ -103,11 +103,22 @@ class SortedKeys(SortedList):  # type: ignore[misc]
         """Return the place of the first key that is not below `key`. Raise RowDamaged if a neighbor is damaged."""
         if not self._len or not key:
             return 0, 0
-        place = self._bisect(key)
-        if self._damaged_neighbor(*place):  # it may have misled the search, and be far from the right place
-            place = self._bisect_intact_keys(key)
-            if damaged := self._damaged_neighbor(*place):
-                raise RowDamaged(damaged)
+        # `_bisect` and `has_flipped_bit` are inlined, because every new key passes here.
+        maxes = self._maxes
+        number = bisect_left(maxes, key, 0, len(maxes) - 1)
+        sublist = self._lists[number]
+        position = bisect_left(sublist, key)
+        if position:  # then the sublist has both neighbors, or the only one
+            before = sublist[position - 1]
+            after = sublist[position] if position < len(sublist) else before
+            if hash(before) == hash(memoryview(before)) and hash(after) == hash(memoryview(after)):
+                return number, position
+        elif not self._damaged_neighbor(number, position):
+            return number, position
+        # The damaged key may have misled the search, and be far from the right place.
+        place = self._bisect_intact_keys(key)
+        if damaged := self._damaged_neighbor(*place):
+            raise RowDamaged(damaged)
         return place
 
     def _find_range(self, start: bytes, end: bytes | None) -> tuple[Place, Place] | None:

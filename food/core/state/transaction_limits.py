@@ -56,7 +56,7 @@ def written_keys(state: State, chosen: Chosen) -> Iterable[bytes]:
     """
     match chosen.ops:  # most transactions have one operation, and so no later search
         case [["put", key, _, _]]:
-            return [key]
+            return [key] if key in state.rows else []  # `State.put` itself verifies the place of a new key
         case [["del", *keys]]:
             return islice(keys_in(state, *span(keys)), transaction.CHANGED_KEYS_MAX + 1)
     put_keys = []

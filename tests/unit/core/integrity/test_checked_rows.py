@@ -62,6 +62,7 @@ def test_a_put_waits_for_the_repair_of_any_bit(with_row):
 @pytest.mark.parametrize("flipped", [None, b"key0", b"key3"], ids=["intact", "verified earlier", "verified last"])
 def test_large_rows_are_verified_in_several_iterations(flipped, monkeypatch):
     monkeypatch.setattr(checked_rows, "CHECKED_BYTES_MAX", 1)
+    monkeypatch.setattr(checked_rows, "SMALL_ROW_BYTES", 0)
     machine = filled(LOG_VERSION)[0]
     machine.state.work_max = 0
     for _ in NAMES[1:]:
