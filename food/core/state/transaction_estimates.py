@@ -74,7 +74,7 @@ def check_chosen(state: State, args: Sequence[Any], chosen: Chosen, rows: Transa
     # A get may also read what this transaction puts. For a short one, assume that each get reads all new values, so
     # that stored logs replay as before. With hundreds of gets and puts, that assumption would refuse even tiny values.
     own_bytes = _bytes_of_own_puts_read(chosen, gets) if size_of(args).is_long else len(gets) * put_bytes
-    _check_reads(state, gets, READ_BYTES_MAX - own_bytes, rows)
+    _check_reads(state, gets, READ_BYTES_MAX - own_bytes, changed_keys, rows)
 
 
 def _bytes_of_own_puts_read(chosen: Chosen, gets: Sequence[Any]) -> int:
@@ -90,7 +90,7 @@ def _bytes_of_own_puts_read(chosen: Chosen, gets: Sequence[Any]) -> int:
     return total
 
 
-def _check_reads(state: State, gets: Sequence[Any], bytes_left: int, rows: TransactionRows) -> None:
+def _check_reads(state: State, gets: Sequence[Any], bytes_left: int, changed_keys: int, rows: TransactionRows) -> None:
     """Raise InvalidCommand if the gets would read more than `bytes_left` of the existing rows."""
     for first, *range_args in gets:
         end, limit, keys_only = range_args or (first + b"\0", 1, False)
@@ -103,4 +103,5 @@ def _check_reads(state: State, gets: Sequence[Any], bytes_left: int, rows: Trans
         if bytes_left < 0:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
             raise InvalidCommand("too_large", text)
-        rows.check_range(first, end, keys)
+        # After deletions, the get returns later keys. It also names the next one.
+        rows.check_range(first, end, [*islice(keys_in(state, first, end), len(keys) + changed_keys + 1)])

@@ -12,7 +12,7 @@ from support.commands import Machine
 from support.long import SEED, size
 from support.marks import plain_cases
 
-from food.core.state import transaction
+from food.core.state import transaction, transaction_estimates
 from food.core.state.commands import EXACT_LIMITS_VERSION, LOG_VERSION, InvalidCommand
 from food.core.state.exports import Exports
 from food.core.state.sorted_keys import RowDamaged, SortedKeys
@@ -135,7 +135,8 @@ class Store:
 @plain_cases(1)
 @pytest.mark.parametrize("log_version", [LOG_VERSION, EXACT_LIMITS_VERSION - 1])
 def test_a_result_is_right_or_nothing_happens(log_version, monkeypatch):
-    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", CHANGED_KEYS_MAX)
+    for module in (transaction, transaction_estimates):
+        monkeypatch.setattr(module, "CHANGED_KEYS_MAX", CHANGED_KEYS_MAX)
     rng = Random(SEED)
     seen = Counter()
     for _ in range(size(300, 5_000, 30_000)):
