@@ -87,7 +87,7 @@ def test_users_survive_from_creation_to_a_restore(monkeypatch, tmp_path):
         shared = f"--endpoints {cluster['n1'].endpoint} --key-file {cluster.key_file}"
         assert re.search("'shared'.*'secret'.*grant-role shared", root(f"{shared} get secret", 6))
         assert re.search("'shared'.*as root on a node", root(f"{shared} backup {tmp_path / 'denied'}", 6))
-        root("user revoke-role shared root")  # scripts that were written for 0.10.0 do that
+        root("user revoke-role shared root")  # succeeds although `enable` has already revoked it
         assert json.loads(root(f"{shared} auth status --output json")) == {"enabled": True}
         wait_for_same_state(cluster)
         table = root.table()

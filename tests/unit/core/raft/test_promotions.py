@@ -122,7 +122,7 @@ def test_pauses_displace_no_promotion() -> None:
 def test_only_a_later_revision_replaces_a_row() -> None:
     entry = barrier(7, pack_promotion(Promotion(0, "n1", "n2", "stopped", 1, 2)))
     history = with_row_from((), entry)
-    assert stored_history(history) == ((7, "n1", "n2", "stopped", 1, 2),), "0.10.0 reads exactly these fields"
+    assert stored_history(history) == ((7, "n1", "n2", "stopped", 1, 2),)
     revised = history[0]._replace(revision=1, cause="crashed")
     history = with_row_from(history, barrier(7, pack_event(revised)))
     assert stored_history(with_row_from(history, entry)) == (revised,)
