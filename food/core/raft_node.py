@@ -28,6 +28,7 @@ from typing import Protocol
 from food.conditions.catalog import Code, Condition
 from food.core.catch_up.donor import Donor
 from food.core.raft import quorum
+from food.core.raft.bootstrap import Intent
 from food.core.raft.commit_conflict import CommitConflict, LogMessage, contradicts_commit
 from food.core.raft.divergence import Divergence
 from food.core.raft.messages import (
@@ -49,8 +50,8 @@ from food.core.raft.promotions import Promotion, pack_promotion
 from food.core.raft.replica_state import ReplicaState
 from food.core.requests.quota import Quota
 from food.core.roles.backup import Backup
-from food.core.roles.candidate import Candidate, ProofSource
-from food.core.roles.lost_revisions import survivors_revision
+from food.core.roles.candidate import Candidate, ProofSource, vote_of
+from food.core.roles.lost_revisions import replacements_revision, survivors_revision
 from food.core.roles.lost_saves import LostSaves
 from food.core.roles.primary import Primary
 from food.core.two_nodes.pair import Pair
@@ -161,7 +162,7 @@ class RaftNode:
             self._observer.on_step_down(unfit.text)
             return
         poll_round = self._peers.poll(now_ms)
-        self.candidate = Candidate(self.local, self._survivor, proofs, poll_round, now_ms, deadline_ms)
+        self.candidate = Candidate(self.local, self._peers, self._survivor, proofs, poll_round, now_ms, deadline_ms)
         self.candidate.begin(now_ms)
         self.end_election_if_decided(self.candidate, now_ms)
 
@@ -198,6 +199,9 @@ class RaftNode:
         if forced := self._survivor.forced_membership:  # an operator has given up the other members
             # The abandoned members may have shown clients newer revisions, which must not be used again.
             primary.raise_revision(survivors_revision(self.local.state.revision, forced, promotion.at_ms))
+        if candidate.intent is not Intent.FIRST_START:  # an operator has given up a whole cluster
+            revision = replacements_revision(promotion.at_ms)
+            primary.replace_cluster(revision, awaits_restore=candidate.intent is Intent.RESTORE)
 
         self._survivor.on_lead()
         self.divergence.on_lead()
@@ -320,7 +324,7 @@ class RaftNode:
             return
         if not is_repeated:
             local.outbox.log_change("notice", f"vote granted: to {sender.node} for epoch {epoch.number}")
-        local.outbox.send(sender.node, Sealed(epoch, last, local.log.members_number, local.bootstrap.advertised_nodes))
+        local.outbox.send(sender.node, vote_of(local, epoch, last))
 
     def _send_refused(self, sender: Member) -> None:
         """Send Refused, with the promised epoch, to the sender of a stale message, at most once per iteration."""

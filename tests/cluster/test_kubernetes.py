@@ -451,7 +451,6 @@ def test_a_snapshot_brings_everything_back_after_all_disks_are_lost(plane: Contr
         for node in plane.nodes:
             plane.cluster.wait_state(node, "member bootstrap")
         plane.follow(*steps("Restore after all disks are lost"))
-        witness.add_cluster(plane.lab, "restored")
         plane.follow(START)
     wait_takeover_ready(plane.cluster)
     assert plane.apis["n2"].has(collection("events", "restored") + "/e")

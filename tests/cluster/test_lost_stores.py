@@ -156,9 +156,8 @@ def test_resource_recreated_without_its_data_is_bootstrapped_by_command(settled_
     for node in cluster.hosts:
         cluster.operator("sh", "-c", f"rm -r /var/lib/food/* /run/food/{RESOURCE}", node=node)
     cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
-    *_, found, restore = commands(cluster)
-    cluster.operator("sh", "-c", f"{found} --yes")
-    cluster.operator("sh", "-c", restore.replace("FILE", "/run/backup"))
+    *_, restore = commands(cluster)
+    cluster.operator("sh", "-c", restore.replace("FILE", "/run/backup --yes"))
     assert cluster.operator("foodctl", "get", "lamp") == "on"
 
 

@@ -32,7 +32,6 @@ def steps() -> list[tuple[bool, str]]:
     """Return (whether it runs on every node, command) for each of the page's commands."""
     text = PAGE.read_text().partition("### Rebuild the cluster without some keys")[2].partition("\n## ")[0]
     text = text.replace("/var/tmp/", "/var/lib/food/")  # the nodes of a lab share the former
-    text = text.replace("bootstrap n1 n2", "bootstrap n1 n2 n3")  # the page shows two nodes
     numbered = re.split(r"\n\d\. ", text)[1:]
     return [
         (step.startswith("On each node"), one)
@@ -55,11 +54,9 @@ def test_the_cluster_is_rebuilt_without_a_prefix(settled: Cluster) -> None:
         cluster.wait(lambda: {one.node for one in cluster.failures()} == {*nodes}, "three failed starts")
         chosen, positions = nodes[0], {}
         for everywhere, command in steps():
-            if "member bootstrap" in command:
+            if "foodctl restore" in command:
                 for node in nodes:
                     cluster.wait_state(node, Code.ALL_STORES_LOST)
-            if "foodctl restore" in command:
-                cluster.wait_primary_not()
             for node in nodes if everywhere else [chosen]:
                 said = cluster.lab.run(node, ["sh", "-c", command], timeout_s=300).stdout
                 if found := re.search(r"epoch (\d+), index (\d+)", said):

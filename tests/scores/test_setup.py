@@ -382,7 +382,7 @@ def test_setup_says_when_fenced_leases_has_no_effect(cluster, nodes):
 
 @only_long
 def test_a_witness_is_tried_first_and_makes_unverified_fencing_acceptable(cluster, monkeypatch):
-    def check(path, food, has_held_data):
+    def check(path, food):
         if path == "/down":
             raise Unavailable("nothing was changed")
         return "ab"

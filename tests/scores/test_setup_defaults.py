@@ -136,7 +136,7 @@ def test_no_other_argument_permits_a_plain_pair(cluster, words):
 
 @only_long
 @pytest.mark.parametrize("fault", ["missing", "empty", "readable", "another cluster's"])
-def test_an_unusable_witness_file_is_refused(cluster, fault):
+def test_an_unusable_witness_file_is_refused(cluster, fault, monkeypatch):
     if fault == "missing":
         cluster.witness_file.unlink()
     elif fault == "empty":
@@ -145,6 +145,7 @@ def test_an_unusable_witness_file_is_refused(cluster, fault):
         cluster.witness_file.chmod(0o644)
     else:
         cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
+        monkeypatch.setattr(witness, "_stays_unchanged", lambda *_: False)
     assert ("does not exist" in refusal(cluster)) == (fault == "missing")
 
 
@@ -166,10 +167,10 @@ def test_a_second_clone_gets_a_gate_only_on_request(cluster):
 
 
 @only_long
-def test_a_node_that_has_had_data_takes_a_used_record_only_on_request(cluster, monkeypatch):
+def test_a_new_clone_gets_the_witness_of_a_cluster_that_no_longer_runs(cluster, monkeypatch):
     cluster.reply = WitnessReply(0, pack_record(Record("theirs")))
-    monkeypatch.setattr(gather, "has_held_data", lambda _: True)
-    cluster.setup("--yes", re.search(r"name it: (\S+)\. ", refusal(cluster))[1])
+    monkeypatch.setattr(witness, "WRITE_SEEN_MS", 0)
+    cluster.setup("--yes")
     assert chosen(cluster) == BOTH
 
 

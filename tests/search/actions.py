@@ -331,7 +331,7 @@ def change_members(node: Node, op: str, target: str) -> None:
 
 @process_action
 def bootstrap(node: Node, *names: str) -> None:
-    node.core.bootstrap_cluster(Request("operator"), list(names), node.now_ms)
+    node.core.bootstrap_cluster(Request("operator"), list(names), False, node.now_ms)
     node.finish_iteration()
 
 

@@ -56,8 +56,9 @@ def new_world(configuration: Configuration) -> World:
     members = configuration.nodes[: configuration.member_count]
     for name in members:
         perform(world, ("start", name))
-        perform(world, ("bootstrap", name, *members))
     for _ in range(4):
+        for name in members:  # a node is busy until it has read the witness's record
+            perform(world, ("bootstrap", name, *members))
         _run_round(world, ROUND_MS)
     perform(world, ("promote", "n1"))
     for number in range(SETUP_ROUNDS):

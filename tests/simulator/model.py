@@ -213,6 +213,8 @@ class Model:
 
     def _import(self, step: str, name: str = "", *args: Any) -> tuple[Any, Any]:
         """Apply an import step. Simulated imports have no users, and the same name always has the same keys."""
+        if step == "begin" and self.importing and not self.importing[0]:
+            self.importing = None  # a bootstrap has only blocked the clients
         if step == "begin" and not (
             self.importing or self.rows or self.leases or self.imported == (name, self.revision)
         ):

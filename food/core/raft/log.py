@@ -19,6 +19,7 @@ from food.shared.wire.unpack import is_uint63, new, unpack_one
 
 MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
 VERSION_DIGITS_MAX = 9
+FIRST_ENTRIES = 4  # a log's first entries travel in one message, so that a store has all or none (protocol.md, M12)
 ENTRY_BYTES = 160  # memory overhead per entry
 EPOCH_STARTS_MAX = 1_000  # about 45 bytes each, on disk and in a snapshot's header
 
@@ -190,12 +191,15 @@ class Log:
         return self.base.index <= position.index < self.last.index and self.position(position.index) == position
 
     def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists."""
+        """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists.
+
+        After index 0, return at least FIRST_ENTRIES.
+        """
         start = stop = index - self.base.index
         entries, end, size = self._entries, len(self._entries), 0
         while stop < end:
             size += len(entries[stop].data) + 16
-            if size > bytes_max and stop > start:
+            if size > bytes_max and stop > start and (index or stop >= FIRST_ENTRIES):
                 break
             stop += 1
         return tuple(entries[start:stop])

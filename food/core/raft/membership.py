@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from food.conditions import advice
 from food.core.raft import quorum
+from food.core.raft.bootstrap import Intent
 from food.core.raft.messages import START, Member, MemberList, PollReply
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
@@ -183,12 +184,14 @@ def check_survive(local: ReplicaState, responsive: Iterable[Peer], may_lead_alon
     return _refuse(advice.SURVIVE_NOT_NEEDED.format(node=local.member.node)) if may_lead_alone else None
 
 
-def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
+def set_bootstrap_nodes(
+    names: Iterable[str], local: ReplicaState, *, for_restore: bool, witness_refusal: Result | None
+) -> Result:
     """Set the nodes that must bootstrap the cluster, as named by an operator; return them or a refusal.
 
     The operator runs this on each of them. It is safe because every named node must still be empty and have been given
     the same names. It is also the consent that a node which once had a store needs to bootstrap (protocol.md, M10). The
-    setting lasts until this process exits.
+    setting lasts until this process exits. `witness_refusal` says why the witness's record cannot be taken over (M12).
     """
     node, corosync_nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))
@@ -199,7 +202,13 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
         return _refuse(f"{node} is not one of the named bootstrap nodes")
-    local.bootstrap.operator_nodes = None if named == corosync_nodes else named
-    local.bootstrap.requested = True
+    bootstrap = local.bootstrap
+    if for_restore:
+        intent = Intent.RESTORE
+    else:
+        intent = Intent.START_EMPTY if bootstrap.may_replace_cluster(named) else Intent.FIRST_START
+    if intent is not Intent.FIRST_START and bootstrap.would_use_witness(named) and witness_refusal:
+        return witness_refusal
+    bootstrap.accept_request(None if named == corosync_nodes else named, intent)
     local.outbox.log_change("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
     return Result(0, list(named))

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from food.conditions import advice
 from food.core.catch_up.fetcher import Fetcher
-from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.bootstrap import HAD_STORE, Intent
 from food.core.raft.commit_conflict import contradicts_commit
 from food.core.raft.messages import (
     START,
@@ -31,7 +31,9 @@ from food.core.raft.messages import (
     Seal,
     Sealed,
 )
+from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
+from food.core.state.commands import AWAITED_IMPORT_VERSION, WITNESS_VERSION
 from food.core.two_nodes.survivor import Survivor
 
 RESEND_MS = 100
@@ -57,6 +59,7 @@ class Candidate:
     def __init__(
         self,
         local: ReplicaState,
+        peers: Peers,
         survivor: Survivor,
         proofs: ProofSource,
         poll_round: int,
@@ -64,6 +67,7 @@ class Candidate:
         deadline_ms: int,
     ):
         self._local = local
+        self._peers = peers
         self._survivor = survivor
         self._proofs = proofs
         self.started_ms = now_ms
@@ -85,6 +89,8 @@ class Candidate:
         self.epoch: Epoch | None = None  # None while polling
         # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
         self.first_membership: MemberList | None = None
+        self.intent = Intent.FIRST_START  # of the bootstrap that it has won, if any
+        self.wanted_cluster = ""  # a bootstrap waits until the witness's record has this cluster ID
         self.won = False
         self.failure: str | None = None
 
@@ -158,7 +164,7 @@ class Candidate:
         """Count this candidate's vote for itself, now that the vote is on disk."""
         if self.epoch:
             local = self._local
-            self._votes[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
+            self._votes[local.store] = vote_of(local, self.epoch, local.log.last)
             self._count_votes(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
@@ -176,6 +182,7 @@ class Candidate:
             self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
             self._highest_epoch = max(self._highest_epoch, refused.promise.number)
             self.epoch = None
+            self.wanted_cluster = ""
             self._replies = {}
             self._fetcher = None
             self._majority_ms = now_ms
@@ -242,8 +249,33 @@ class Candidate:
             return
         if local.bootstrap.awaited_record:
             return  # that record may show that the cluster has had data (M10)
-        cluster_id = f"{local.store}-{local.incarnation}"
-        self.first_membership = MemberList(number=1, cluster=cluster_id, members=tuple(sorted(votes)))
+        members = MemberList(number=1, cluster=f"{local.store}-{local.incarnation}", members=tuple(sorted(votes)))
+        intent = max(vote.intent for vote in votes.values())  # the operator's request may not have reached this node
+        if intent == Intent.FIRST_START:
+            self.first_membership = members
+            self.won = True
+        else:
+            self._try_replacing_cluster(members, Intent(min(intent, Intent.RESTORE)))
+
+    def _try_replacing_cluster(self, members: MemberList, intent: Intent) -> None:
+        """Win a bootstrap that replaces a cluster, once the new one can begin as protected as that one was (M12)."""
+        local = self._local
+        if not local.bootstrap.requested:  # without a request, it would refuse once it has written the record itself
+            local.bootstrap.accept_request(local.bootstrap.operator_nodes, intent)
+        versions = {**self._peers.log_versions, local.store: local.environment.log_version}
+        needed_version = AWAITED_IMPORT_VERSION if intent is Intent.RESTORE else WITNESS_VERSION
+        if any(versions.get(store, 0) < needed_version for store in members.stores):
+            return  # the first entries could not raise the revision, nor block clients
+        if local.bootstrap.consults_witness:
+            # Each epoch takes the record anew, because a rival may have taken it since an earlier one.
+            assert self.epoch is not None
+            self.wanted_cluster = f"{members.cluster}-e{self.epoch.number}"
+            record = local.bootstrap.witness_record
+            if record is None or record.cluster != self.wanted_cluster:
+                return  # a member of the former cluster could still claim, and this pair could not
+            members = members._replace(cluster=self.wanted_cluster, witness=local.environment.witness)
+        self.first_membership = members
+        self.intent = intent
         self.won = True
 
     def _fetch_newer_log(self, counted_stores: set[str], now_ms: int) -> None:
@@ -342,6 +374,8 @@ class Candidate:
         """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
         if self._fetcher:
             return f"the newer log of {self._fetcher.source.node} did not arrive"
+        if self.wanted_cluster:
+            return "the witness has not confirmed the new cluster's record"
         return self._describe_missing_replies()
 
     def _describe_missing_replies(self) -> str:
@@ -368,6 +402,11 @@ class Candidate:
 
     def _debug(self, text: str) -> None:
         self._local.outbox.log("debug", f"promotion: {text}")
+
+
+def vote_of(local: ReplicaState, epoch: Epoch, last: Position) -> Sealed:
+    """Return this node's vote for `epoch`, which reports that its log ends at `last`."""
+    return Sealed(epoch, last, int(local.bootstrap.intent), local.bootstrap.advertised_nodes)
 
 
 def _describe_position(position: Position) -> str:

@@ -58,6 +58,7 @@ NAME_CHARS_MAX = 128
 ITEMS_MAX = 4_000  # leases, and rows, in one command: about 30 ms on every node
 ROW_TYPES = [bytes, bytes, int, int, int, int]
 KEYLESS_READS = ("may", "auth", "history", "replacement")  # queries that are still served during an import
+AWAIT_COMMAND: bytes = msgpack.packb([0, 0, 0, BEGIN, "", 0, 0, 0, 0, b""])  # see `Import.is_awaited`
 LEASE_READS = ("renew", "lease", "leases")  # also served during a replacement, so that holders keep their locks
 
 IMPORT_IN_PROGRESS = Result(
@@ -121,6 +122,11 @@ class Import(NamedTuple):
     @property
     def is_replacing(self) -> bool:
         return self.phase >= BLOCKED
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether this only blocks a new cluster's clients until any import begins (protocol.md, M12)."""
+        return self.phase == FILLING and not self.name
 
     @property
     def is_partial(self) -> bool:
@@ -281,7 +287,7 @@ def allows(running: Import, op: str) -> bool:
     import's end would overwrite those changes.
     """
     own = REPLACE_OPS if running.is_replacing else IMPORT_OPS
-    return op in ("open", "close", RENEWED, *own) or (op == "auth" and not running.users)
+    return op in ("open", "close", RENEWED, *own) or (op == "auth" and not running.users and not running.is_awaited)
 
 
 def serves(running: Import, op: object) -> bool:
@@ -304,7 +310,7 @@ def _begin(state: State, announced: Import) -> int:
     `announced` has the file's name, totals and users, and the revision that the store is to have at the end.
     """
     former = state.imported
-    is_resuming = former.phase != INACTIVE
+    is_resuming = former.phase != INACTIVE and not former.is_awaited
     if is_resuming:
         _require_running_import(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):

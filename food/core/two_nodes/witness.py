@@ -9,15 +9,19 @@ and the daemon carries them out. survivor.py decides when a member wants to go o
 
 from __future__ import annotations
 
+from food.conditions import advice
 from food.conditions.catalog import Code, Condition
 from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Goodbye, Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
+from food.core.state.commands import Result
+from food.core.two_nodes.gate_wait import WRITE_SEEN_MS
 from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory, parse_record
 from food.shared.wire.roles import Role
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessCall, WitnessReply, pack_record
 
 CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
+EMPTY_CALL_INTERVAL_MS = 1_000  # an empty node reads it this often, to learn soon whether a primary writes it
 CALL_TIMEOUT_MS = 3_000
 UNCHANGED_READS_MAX = 5  # of a record that the primary says it writes; then it must be writing to a copy
 RETRY_MS = 250  # after a failed call, while a claim is wanted
@@ -160,6 +164,24 @@ class Witness:
         if members is None or (record := self._own_record(members)) is None:
             return False
         return record.number > number or (record.number == number and record.claimant == self._local.store)
+
+    # --- A cluster that replaces another (M12) ---
+
+    def bootstrap_refusal(self, now_ms: int) -> Result | None:
+        """Return why a new cluster must not take the record over now, or None if no other cluster writes it."""
+        if self._error or self._id == UNKNOWN_WITNESS:
+            detail = self._error or "its file cannot be used"
+            return Result("refused", {"text": advice.BOOTSTRAP_WITNESS_UNREADABLE.format(detail=detail)})
+        if self._error is None:
+            return Result("busy", {"text": advice.BOOTSTRAP_WATCHES_WITNESS})
+        if self._record is None:
+            return Result("refused", {"text": advice.BOOTSTRAP_WITNESS_UNREADABLE.format(detail="it has no record")})
+        activity = self._history.activity(now_ms)
+        if not self._record.cluster or activity.unchanged_ms >= WRITE_SEEN_MS:
+            return None
+        if activity.changed_ago_ms is not None and activity.changed_ago_ms < WRITE_SEEN_MS:
+            return Result("refused", {"text": advice.BOOTSTRAP_WITNESS_IN_USE})
+        return Result("busy", {"text": advice.BOOTSTRAP_WATCHES_WITNESS})
 
     # --- The right to claim (T21) ---
 
@@ -305,9 +327,9 @@ class Witness:
         if members := self._consulting_members():
             record = self._next_record(members)
             interval_ms = self._interval_ms(members, record)
-        elif self._local.log.members is None and self._local.bootstrap.consults_witness:
-            record = None  # an empty node only reads whether the cluster has had data (M10)
-            interval_ms = CALL_INTERVAL_MS
+        elif self._local.log.members is None:
+            record = self._first_record()
+            interval_ms = RETRY_MS if record else EMPTY_CALL_INTERVAL_MS
         else:
             return None
         if self._called_ms is not None and now_ms - self._called_ms < interval_ms:
@@ -316,6 +338,15 @@ class Witness:
         self._called_ms = now_ms
         self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
         return self._call
+
+    def _first_record(self) -> Record | None:
+        """Return the record that a bootstrap must write (M12), or None if this empty node only reads (M10)."""
+        bootstrap = self._local.bootstrap
+        if not bootstrap.wanted_cluster or self._record is None or self._record.cluster == bootstrap.wanted_cluster:
+            return None
+        if bootstrap.refused:
+            return None  # another cluster has written the record since the operator's request
+        return Record(bootstrap.wanted_cluster)
 
     @property
     def _awaits_contact(self) -> bool:
@@ -376,7 +407,7 @@ class Witness:
         former = self._record
         self._record = record
         self._revision = revision
-        self._local.bootstrap.on_witness_record(self._id, had_data=bool(record and record.cluster))
+        self._local.bootstrap.on_witness_record(self._id, record, revision)
         members = self._local.committed_members
         if members and members.replaces and self._own_record(members) and not self._has_closed(members):
             self._local.save_metadata(self._local.metadata._replace(closed_cluster=members.cluster))

@@ -188,7 +188,7 @@ def test_an_operators_command_waits(name):
     primary.write(b"new")
     arguments = {
         "change_members": (MembershipChange(9, "remove", backup.local.member, False),),
-        "bootstrap_cluster": (["n1"],),
+        "bootstrap_cluster": (["n1"], False),
     }.get(name, ())
     getattr(primary.replica, name)("command", *arguments, sim.now)
     primary.end_save()

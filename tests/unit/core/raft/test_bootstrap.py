@@ -7,6 +7,7 @@ from simulator.witness import ScriptedWitness
 
 from food.conditions.catalog import Code
 from food.core.raft.messages import Seal, Sealed
+from food.core.two_nodes.gate_wait import WRITE_SEEN_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
 from food.shared.wire.witness import UNKNOWN_WITNESS, Record, pack_record
 
@@ -47,9 +48,12 @@ def test_only_a_cluster_that_every_record_shows_as_new_bootstraps_without_a_comm
             assert ("once had data" in sim.score_reason(name).text) == (True in records)
         assert not bootstraps(sim), "not even if Pacemaker promotes"
         sim.demote("n1")
-        for name in sim.names:
-            sim.set_bootstrap_nodes(name, *sim.names)
+        sim.run(WRITE_SEEN_MS)
+        requests = [sim.set_bootstrap_nodes(name, *sim.names) for name in sim.names]
         sim.run(3_000)
+        if witness in ("lost", "silent", "without a file"):  # the new cluster would lack its witness (M12)
+            assert {*map(sim.status, requests)} == {"refused"} and not bootstraps(sim)
+            return
     assert sim.replica("n1").desired_score.score
     assert bootstraps(sim)
 
@@ -70,7 +74,7 @@ def test_the_first_start_goes_on_once_the_witness_answers():
 
 def test_an_empty_node_only_reads_and_a_new_witness_file_ends_the_refusal():
     sim = empty_cluster(False, "used")
-    assert [call.record for _, call in sim.calls] == [None, None]
+    assert {call.record for _, call in sim.calls} == {None}
     sim.set_parameter(sim.witnesses.add())
     sim.run(1_000)
     assert bootstraps(sim)
@@ -78,7 +82,7 @@ def test_an_empty_node_only_reads_and_a_new_witness_file_ends_the_refusal():
 
 def test_three_nodes_do_not_wait_for_a_witness():
     sim = empty_cluster(False, "silent", size=3)
-    assert bootstraps(sim) and not sim.calls
+    assert bootstraps(sim)
 
 
 @pytest.mark.parametrize("had_data", [False, True])

@@ -555,7 +555,9 @@ class Driven:
         self.local.advance(1)
         self.local.promise_epoch(E4)
         replica = Replica(self.local, START_MS)
-        self.candidate = Candidate(self.local, replica.survivor, replica.peer_checks, 1, START_MS, DEADLINE_MS)
+        self.candidate = Candidate(
+            self.local, replica.peers, replica.survivor, replica.peer_checks, 1, START_MS, DEADLINE_MS
+        )
         self.candidate.begin(START_MS)
         self.sent()
 
