@@ -1,4 +1,4 @@
-"""Check two_members.pml with Spin, and return the number of states or the shortest counterexample."""
+"""Check a model with Spin, and return the number of states or the shortest counterexample."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-MODEL = Path(__file__).with_name("two_members.pml")
+TWO_MEMBERS = Path(__file__).with_name("two_members.pml")
+BOOTSTRAP = Path(__file__).with_name("bootstrap.pml")
 MEMORY_MIB_MAX = 6_000
 LOST, STALE, SPLIT = 1, 2, 4  # the properties
 
 
 class Scope(NamedTuple):
-    """The model's macros, which its first comment describes."""
+    """The macros of two_members.pml, which its first comment describes."""
 
     stores: int
     entries: int
@@ -25,13 +26,6 @@ class Scope(NamedTuple):
     checks: int = LOST | STALE | SPLIT
     harm: bool = False
     without: str = ""  # a rule to remove
-
-    def macros(self) -> list[str]:
-        rules = set(re.findall(r"\bNO_(\w+)", MODEL.read_text()))
-        assert not self.without or self.without in rules, f"the model cannot remove {self.without}"
-        values = {name.upper(): value for name, value in self._asdict().items() if name != "without"}
-        values |= {f"NO_{rule}": rule == self.without for rule in sorted(rules)}
-        return [f"-D{name}={int(value)}" for name, value in values.items()]
 
 
 class Step(NamedTuple):
@@ -51,7 +45,20 @@ class Outcome(NamedTuple):
 
 
 def check(scope: Scope, is_large: bool = False) -> Outcome:
-    """Search all states of `scope`, breadth first. Optimizing the verifier pays only if it `is_large`."""
+    """Search all states of two_members.pml in `scope`."""
+    values = {name.upper(): value for name, value in scope._asdict().items() if name != "without"}
+    return search(TWO_MEMBERS, values, scope.without, is_large)
+
+
+def search(model: Path, values: dict[str, int], without: str = "", is_large: bool = False) -> Outcome:
+    """Search all states of a model with these macros, breadth first, and `without` one rule.
+
+    Optimizing the verifier pays only if the search `is_large`.
+    """
+    rules = set(re.findall(r"\bNO_(\w+)", model.read_text()))
+    assert not without or without in rules, f"the model cannot remove {without}"
+    values = values | {f"NO_{rule}": rule == without for rule in sorted(rules)}
+    macros = [f"-D{name}={int(value)}" for name, value in values.items()]
     assert shutil.which("spin") and shutil.which("gcc"), "install Spin and a C compiler: apt-get install spin gcc"
     with tempfile.TemporaryDirectory(prefix="food-model-") as directory:
 
@@ -60,8 +67,8 @@ def check(scope: Scope, is_large: bool = False) -> Outcome:
             assert done.returncode == 0, f"{' '.join(command)}: {done.stdout}{done.stderr}"
             return done.stdout
 
-        shutil.copy(MODEL, directory)
-        run("spin", *scope.macros(), "-a", MODEL.name)
+        shutil.copy(model, directory)
+        run("spin", *macros, "-a", model.name)
         options = ("-DBFS", "-DSAFETY", "-DNOREDUCE", "-DNOFAIR", f"-DMEMLIM={MEMORY_MIB_MAX}")
         run("gcc", "-w", "-O2" if is_large else "-O0", *options, "-o", "pan", "pan.c")
         report = run("./pan", "-n", "-w25" if is_large else "-w20")
@@ -72,6 +79,6 @@ def check(scope: Scope, is_large: bool = False) -> Outcome:
             assert not re.search("not completed|too small|out of memory|MEMLIM", report), report
             return Outcome(states, [])
         assert "assertion violated" in report and "invalid array index" not in report, report
-        steps = re.findall(r"STEP (\w+) (.*)", run("spin", *scope.macros(), "-t", MODEL.name))
+        steps = re.findall(r"STEP (\w+) (.*)", run("spin", *macros, "-t", model.name))
         assert steps, report
         return Outcome(states, [Step(action, *map(int, numbers.split())) for action, numbers in steps])
