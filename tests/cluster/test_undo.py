@@ -96,7 +96,7 @@ def mistake(ready_pair):
 
 def test_deleted_prefix_comes_back_even_if_foodctl_is_killed_at_any_step(mistake, figures):
     pair = mistake.cluster
-    with pair.load() as load:
+    with pair.load("--shared") as load:
         started = time.monotonic()
         printed = pair.sh("n1", f"cd {HOME}; foodctl {' '.join(mistake.command)}")
         figures(f"restore --rev of {KEYS:,} keys under load", round(time.monotonic() - started, 1), "s")
@@ -121,7 +121,7 @@ def test_deleted_prefix_comes_back_even_if_foodctl_is_killed_at_any_step(mistake
 def test_deleted_prefix_comes_back_through_the_loss_of_either_node(mistake):
     pair = mistake.cluster
     old, (node,) = pair.primary(), pair.backups()
-    with pair.load() as load:
+    with pair.load("--shared") as load:
         process = mistake.start(node, TXN, TRANSACTIONS // 3)
         print(file=process.stdin, flush=True)
         pair.lab.kill(old)
