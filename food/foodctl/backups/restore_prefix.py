@@ -57,7 +57,8 @@ class Difference:
 
     def __init__(self, options: argparse.Namespace, source: Source, current: Source, spool: IO[bytes]):
         self.counts = Counter(added=0, changed=0, deleted=0, leased=0)
-        self.growth_bytes = 0  # the most that the store grows by, as the quota counts it
+        self.added_bytes = 0  # the most that the puts add to the store, as the quota counts it
+        self.freed_bytes = 0  # by the deletions
         self._spool = spool
         self._deletions: list[Write] = []
         scope = plan.Scope.of(options)
@@ -85,15 +86,15 @@ class Difference:
         write_spool(self._spool, [write])
         if write.revision:
             self.counts["changed"] += 1
-            self.growth_bytes += max(0, len(write.value) - write.former_bytes)
+            self.added_bytes += max(0, len(write.value) - write.former_bytes)
         else:
             self.counts["added"] += 1
-            self.growth_bytes += plan.KEY_BYTES + len(write.key) + len(write.value)
+            self.added_bytes += plan.KEY_BYTES + len(write.key) + len(write.value)
 
     def _delete(self, write: Write) -> None:
         self._deletions.append(write)
         self.counts["deleted"] += 1
-        self.growth_bytes -= plan.KEY_BYTES + len(write.key) + write.former_bytes
+        self.freed_bytes += plan.KEY_BYTES + len(write.key) + write.former_bytes
 
     @property
     def writes(self) -> int:
@@ -171,8 +172,7 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
         to_save = {saved_path: current}
         if kept_path and not difference.is_atomic:
             to_save[kept_path] = source
-        primary = client.status().primary
-        plan.require_space(max(0, difference.growth_bytes), primary.usage if primary else None)
+        _require_space(client, difference)
         totals = [one.totals for one in to_save.values()]
         files.require_usable(saved_path, sum(one.keys for one in totals), sum(one.size for one in totals))
         _show_plan(options, client, source, difference, files.directory)
@@ -185,6 +185,22 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
         warn(f"the current keys are saved. If this is interrupted, run it again here, or undo it with: {undo}")
         unwritten = _write(client, difference, f"run the same command again to finish, or undo it with: {undo}")
     return _report(options, difference, unwritten, saved_path)
+
+
+def _require_space(client: Client, difference: Difference) -> None:
+    """Raise Refused if the cluster would refuse a put.
+
+    It would still accept the deletions, which come first, and could then neither finish the restore nor undo it.
+    """
+    primary = client.status().primary
+    if not primary or difference.writes == difference.counts["deleted"]:
+        return
+    if primary.no_space:
+        raise Refused(f"nothing was changed: {primary.no_space}")
+    if difference.added_bytes <= difference.freed_bytes and difference.is_atomic:
+        return  # even a store that is above its quota accepts a transaction that adds nothing in total
+    if usage := primary.usage:
+        plan.require_space(difference.added_bytes, usage._replace(size=usage.size - difference.freed_bytes))
 
 
 def _report(options: argparse.Namespace, difference: Difference, unwritten: int, saved_path: str) -> int:

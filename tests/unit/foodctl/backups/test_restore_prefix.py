@@ -215,6 +215,21 @@ def test_refusals_come_before_any_change(world, monkeypatch):
     assert f"from {oldest} on" in error and "restore FILE --prefix=app/" in error
 
 
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize("full", [{"size": 9_000, "quota": {"bytes": 1_000}}, {"self": {"no_space": "disk full"}}])
+def test_full_store_deletes_nothing_if_it_would_refuse_the_puts(world, monkeypatch, full, is_atomic):
+    world.set_prefix(junk := {b"app/junk%d" % number: b"junk" for number in range(9)})
+    info = world.cluster._info
+    monkeypatch.setattr(world.cluster, "_info", lambda node: info(node) | full)
+    if not is_atomic:
+        monkeypatch.setattr(restore_prefix, "TXN_PARTS_MAX", 2)
+    is_accepted = is_atomic and "quota" in full
+    world.foodctl(*world.command, code=0 if is_accepted else 6)
+    assert world.keys == (GOOD if is_accepted else junk) | OTHER
+    world.foodctl("restore", "--yes", "--rev=1", "--prefix=app/", code=0)
+    assert world.keys == OTHER, "deletions need no space"
+
+
 def test_saved_prefix_is_not_taken_for_a_whole_backup(world):
     saved = world.foodctl(*world.command, code=0).json()["saved"]
     assert world.foodctl("check-backup", "--output=json", saved, code=0).json()["prefix"] == "app/"
