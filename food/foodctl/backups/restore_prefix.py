@@ -136,7 +136,7 @@ def from_history(options: argparse.Namespace) -> int:
     with make_client(options) as client, ExitStack() as stack:
         files = SavedFile(client)
         kept_path = files.source_path(options.prefix, options.rev)
-        if os.path.exists(kept_path):  # an interrupted run has left it
+        if os.path.exists(kept_path):  # an interrupted or partial run has left it
             whole_prefix = plan.Scope(argument_bytes(options.prefix))
             file = stack.enter_context(open(kept_path, "rb"))
             source = stack.enter_context(open_backup(file, kept_path, whole_prefix, only_keys=True))
@@ -150,7 +150,7 @@ def from_history(options: argparse.Namespace) -> int:
                     " by default, on the node that makes them"
                 ) from None
         code = _restore(options, client, source, files, kept_path)
-        if not code:
+        if not code and not (options.missing or options.without):  # the file may be the only copy of keys left out
             with suppress(FileNotFoundError):
                 os.unlink(kept_path)
         return code

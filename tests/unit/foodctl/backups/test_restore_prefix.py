@@ -156,6 +156,18 @@ def test_key_that_is_written_after_the_plan_is_not_overwritten(world, monkeypatc
     assert world.keys == GOOD | OTHER
 
 
+@pytest.mark.usefixtures("two_keys_at_a_time")
+@pytest.mark.parametrize("partial", ["--without=app/b", "--missing"])
+def test_keys_that_a_run_left_out_can_be_restored_after_the_history_has_moved_on(world, monkeypatch, partial):
+    with monkeypatch.context() as patch:
+        patch.setattr(restore_prefix, "confirm", lambda *_: world.write("put", b"app/b", b"meanwhile"))
+        world.foodctl(*world.command, code=5)
+    world.write("compact", world.cluster.state.revision)
+    world.foodctl(*world.command, partial, code=0)
+    world.foodctl(*world.command, code=0)
+    assert world.keys == GOOD | OTHER and not [*world.here.glob("*source*")]
+
+
 def test_saved_files_are_durable_before_the_first_write(world, two_keys_at_a_time, monkeypatch):
     synced, fsync, txn = set(), os.fsync, Client.txn
     monkeypatch.setattr(os, "fsync", lambda descriptor: (synced.add(os.fstat(descriptor).st_ino), fsync(descriptor)))
