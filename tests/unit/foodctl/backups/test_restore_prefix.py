@@ -20,7 +20,7 @@ from food.client.retry import KEY_BYTES_MAX, TXN_PARTS_MAX, VALUE_BYTES_MAX
 from food.core.state import checked_rows, rows
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
-from food.foodctl.backups import replace_saved, restore_prefix
+from food.foodctl.backups import replace_saved, restore_markers, restore_prefix
 
 GOOD = {b"app/a": b"good", b"app/b": b"good", b"app/c": b"good", b"app/same": b""}
 WRONG = {b"app/a": b"wrong", b"app/new": b"wrong", b"app/same": b""}
@@ -249,6 +249,17 @@ def test_saved_prefix_is_not_taken_for_a_whole_backup(world):
         assert "'app/'" in world.foodctl("restore", "--yes", saved, *words, code=6).err
     world.foodctl("restore", "--yes", saved, "--prefix=app/new", code=0)
     assert world.keys == GOOD | OTHER | {b"app/new": b"wrong"}
+
+
+def test_missing_keys_of_a_prefix_do_not_end_an_unfinished_restore_of_an_older_release(world):
+    saved = world.foodctl("backup", "--output=json", "saved", code=0).json()
+    marker = (restore_markers._digest((saved["revision"], saved["keys"], saved["made"])) >> 2) + 1
+    world.write("grant", marker, 10**12)
+    world.write("del", b"app0")
+    world.foodctl("restore", "saved", "--missing", "--prefix=app/", code=0)
+    assert marker in world.cluster.state.leases
+    world.foodctl("restore", "saved", code=0)
+    assert world.keys == WRONG | OTHER and not world.cluster.state.leases
 
 
 def test_protected_file_is_not_restored_into_an_open_cluster(world):
