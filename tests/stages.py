@@ -182,10 +182,20 @@ class StageRun:
 
     def fail_if_unfinished(self) -> None:
         """Fail if the stage, which all lanes have left, has not run all its tests. A test can exit with status 0."""
-        if not self.status and (files := self.records.unfinished_files()):
+        if self._runs_pytest and not self.status and (why := self._why_unfinished()):
             self.status = 1
             with self.log.open("a") as log:
-                print(f"\n!! pytest exited before the end of {', '.join(files)}", file=log)
+                print(f"\n!! {why}", file=log)
+
+    def _why_unfinished(self) -> str:
+        selected = self.records.selected_count()
+        if selected is None:
+            return "pytest exited before it had collected the tests"
+        if selected == 0 and not os.environ.get("PYTEST_ADDOPTS"):  # otherwise its guarantees would go untested
+            return "the stage selects no test: correct the tests' marks, or remove the stage from tests/stages.py"
+        if files := self.records.unfinished_files():
+            return f"pytest exited before the end of {', '.join(files)}"
+        return ""
 
     def progress(self) -> str:
         if self.records.failed.exists():

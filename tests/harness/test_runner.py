@@ -87,7 +87,7 @@ def test_lanes_that_share_a_stage_run_each_test_once_and_print_one_line(run, tmp
             f"def test(): print({number}, file=open('ran', 'a'), flush=True)"
         )
     (tmp_path / "some/test_skips.py").write_text("import pytest\ndef test(): pytest.skip('needs a moon')")
-    assert run([pytest_stage()], [pytest_stage(), pytest_stage("empty", "-k nothing")]) == (
+    assert run([pytest_stage()], [pytest_stage()]) == (
         0,
         ["stage ok: 10 passed, 1 skipped", "note: 1 skipped: needs a moon", "10 passed, 0 failed"],
     )
@@ -95,9 +95,23 @@ def test_lanes_that_share_a_stage_run_each_test_once_and_print_one_line(run, tmp
 
 
 @only_long
-def test_a_run_without_any_test_fails(run):
+def test_a_stage_without_a_test_fails_unless_the_user_has_selected_the_tests(run, monkeypatch):
+    lane = [pytest_stage(), stages.Stage("good", commands=("this",))]
+    status, lines = run(lane)
+    assert (status, lines[-1]) == (1, "1 passed, 1 failed")
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k nothing")
+    assert run(lane)[0] == 0
     status, lines = run()
     assert (status, lines[-1]) == (1, "0 passed, 0 failed")
+
+
+@only_long
+def test_an_import_that_exits_with_status_0_fails_the_stage_even_in_a_resumed_run(run, tmp_path):
+    (tmp_path / "some/test_good.py").write_text("def test(): pass")
+    assert run()[0] == 0
+    (tmp_path / "some/test_exits.py").write_text("import os\nos._exit(0)")
+    status, lines = run(options=["--resume"])
+    assert (status, lines[-1]) == (1, "1 passed, 1 failed")
 
 
 @only_long

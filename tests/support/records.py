@@ -22,17 +22,23 @@ class StageRecords:
     def __init__(self, directory: Path) -> None:
         self.passed, self.failed, self._taken = directory / "passed", directory / "failed", directory / "taken"
         self._outcomes = directory / "outcomes"  # a line of JSON for each failure and each skipped test
+        self._selected = directory / "selected"  # the number of the stage's tests
         self._not_passed: set[str] = set()
 
     def start_run(self) -> None:
         """Forget the last run's failures and skips, and make all files available again."""
         self.failed.unlink(missing_ok=True)
         self._outcomes.unlink(missing_ok=True)
+        self._selected.unlink(missing_ok=True)
         shutil.rmtree(self._taken, ignore_errors=True)
         self._taken.mkdir(parents=True)
 
     def passed_tests(self) -> set[str]:
         return set(self.passed.read_text().splitlines()) if self.passed.exists() else set()
+
+    def selected_count(self) -> int | None:
+        """Return how many tests the stage has, or None if no process has finished its collection in this run."""
+        return int(self._selected.read_text()) if self._selected.exists() else None
 
     def tests_with(self, outcome: str) -> dict[str, str]:
         """Return the tests that have "failed" or were "skipped" in this run, each with the reason for a skip."""
@@ -57,6 +63,7 @@ class StageRecords:
     def pytest_runtestloop(self, session: Any) -> bool | None:
         if session.testsfailed:  # pytest's own loop reports the errors of the collection
             return None
+        self._selected.write_text(str(len(session.items)))
         passed, files = self.passed_tests(), {}
         for item in session.items:
             if item.nodeid not in passed:
