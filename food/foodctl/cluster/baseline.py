@@ -63,6 +63,8 @@ def _is_excused(code: Code, is_upgrade: bool) -> bool:
     """
     if code.has(Trait.FENCING_FAULT | Trait.ADVISORY):
         return True
+    if code.has(Trait.FATAL_AT_START):  # the next node might not come back with the new version
+        return False
     return is_upgrade and (code is Code.UNSPECIFIED or str(code) not in PREVIOUS_CODES)
 
 

@@ -152,6 +152,13 @@ def test_an_upgrade_still_ends_at_a_condition_that_the_former_release_had(monkey
     assert TEXT in restart(code=OUTCOME_UNKNOWN)["error"] and model.stops == ["n2"]
 
 
+def test_an_upgrade_ends_at_a_new_condition_with_which_food_would_not_start_again(monkeypatch, model):
+    pretend_to_be_new(monkeypatch, model, Code.START_WOULD_FAIL)
+    model.nodes["n2"].after_restart = Condition(Code.START_WOULD_FAIL, TEXT)
+    assert TEXT in restart(code=OUTCOME_UNKNOWN)["error"] and model.stops == ["n2"]
+    assert not playbook_goes_on(model)
+
+
 def test_a_new_condition_is_a_regression_once_all_nodes_are_upgraded(monkeypatch, model):
     pretend_to_be_new(monkeypatch, model, Code.LOW_MEMORY)
     restart(code=0)
