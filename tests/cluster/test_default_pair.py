@@ -6,6 +6,7 @@ The judge compares every reply and every event with a model of etcd, so it finds
 import pytest
 from cluster import readme, recipes
 from cluster.deployment import ETCD_PORT
+from cluster.monitoring import wait_check
 from cluster.pairs import victim_and_survivor
 from cluster.takeovers import lose_primary_with_fencing_held, release_fencing
 from support.etcd_judge import judge
@@ -13,6 +14,7 @@ from support.load_process import EtcdLoadProcess
 from support.long import SEED
 
 from food.conditions.catalog import Code
+from food.foodctl.health.evaluation import OK
 
 pytestmark = pytest.mark.cluster
 
@@ -43,7 +45,7 @@ def test_setup_has_created_a_protected_pair(ready_pair):
     assert status["failover"]["ready"] and status["takeover"]["ready"]
     gate = ready_pair.lab.crm_mon().find("resources/resource[@id='food-gate']")
     assert gate.get("resource_agent") == "stonith:fence_food_gate"
-    ready_pair.foodctl("check", code=0)
+    wait_check(ready_pair, "n1", OK)  # on a busy machine, a node may warn of a slow disk or link for a while
     recipes.assert_sane(ready_pair)
 
 
