@@ -80,6 +80,7 @@ class Model:
             tuple[int, int], tuple[Any, Any]
         ] = {}  # (session, seq): status and value, which never change
         self.importing: list[Any] | None = None  # the arguments that began the running import
+        self.awaited: list[Any] | None = None  # the import without a name that `importing` has taken over
         self.imported: tuple[str, int] | None = None  # the name and revision of the last completed import
         self.served: dict[int, dict[bytes, list[Any]]] = {0: {}, 1: {}}  # the rows of each revision
         self.keeps_served = False  # whether to fill `served`; only importing.py and replacing.py can afford it
@@ -214,7 +215,7 @@ class Model:
     def _import(self, step: str, name: str = "", *args: Any) -> tuple[Any, Any]:
         """Apply an import step. Simulated imports have no users, and the same name always has the same keys."""
         if step == "begin" and self.importing and not self.importing[0]:
-            self.importing = None  # a bootstrap has only blocked the clients
+            self.awaited, self.importing = self.importing, None  # a bootstrap has only blocked the clients
         if step == "begin" and not (
             self.importing or self.rows or self.leases or self.imported == (name, self.revision)
         ):
@@ -231,10 +232,11 @@ class Model:
             self.leases |= dict(msgpack.unpackb(args[0]))
             self.rows |= rows
         elif step == "give_up":
-            self.importing, self.imported, self.rows, self.leases = None, None, {}, {}
+            self.importing, self.awaited = self.awaited, None
+            self.imported, self.rows, self.leases = None, {}, {}
         elif (keys, leases) == (len(self.rows), len(self.leases)):
             self.revision = self.compacted = max(revision, self.revision + 2)
-            self.importing, self.imported = None, (name, self.revision)
+            self.importing, self.awaited, self.imported = None, None, (name, self.revision)
             self._serve()
         else:
             return "refused", None

@@ -118,6 +118,7 @@ class Import(NamedTuple):
     revision: int = 0  # the store's revision after the import
     users: bytes = b""  # a packed table, kept until the end; b"" keeps the cluster's own users
     replacement: Replacement = NO_REPLACEMENT  # stored only once there was one, from log version 5 on
+    was_awaited: bool = False  # this running import has taken over an awaited one, to which an abort returns
 
     @property
     def is_replacing(self) -> bool:
@@ -140,16 +141,24 @@ class Import(NamedTuple):
         return IMPORT_IN_PROGRESS if log_version >= BACKUP_IMPORT_VERSION else ETCD_IMPORT_IN_PROGRESS
 
     def pack(self) -> bytes:
-        packed: bytes = msgpack.packb(self[:-1] if self.replacement == NO_REPLACEMENT else self)
+        *fields, replacement, was_awaited = self
+        if replacement != NO_REPLACEMENT:
+            fields.append(replacement)
+        elif was_awaited:  # only a new cluster awaits an import, so it has had no replacement
+            fields.append(True)
+        packed: bytes = msgpack.packb(fields)
         return packed
 
     @classmethod
     def unpack(cls, data: bytes) -> Import:
         """Decode a packed import record. Raise ValueError if it is malformed."""
+        example = NO_IMPORT[:-2]
         match unpack_one(data, len(Replacement._fields)):
-            case [*own] if _is_like(own, NO_IMPORT[:-1]) and own[0] < BLOCKED:
+            case [*own] if _is_like(own, example) and own[0] < BLOCKED:
                 return cls(*own)
-            case [*own, more] if _is_like(own, NO_IMPORT[:-1]) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
+            case [*own, True] if _is_like(own, example) and own[0] in (FILLING, ABORTING):
+                return cls(*own)._replace(was_awaited=True)
+            case [*own, more] if _is_like(own, example) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
                 return cls(*own)._replace(replacement=Replacement(*more))
         raise ValueError("the stored progress record of a restore is damaged: its fields are invalid")
 
@@ -324,7 +333,7 @@ def _begin(state: State, announced: Import) -> int:
     if not is_resuming:
         state.reset_change_history(state.revision)  # earlier changes would be inconsistent with the imported rows
         state.discard_stored_rows_at_next_flush()  # an import reuses revisions, so no older row may remain on disk
-    state.set_import_progress(announced)
+    state.set_import_progress(announced._replace(was_awaited=former.is_awaited or former.was_awaited))
     return len(state.rows)
 
 
@@ -376,7 +385,8 @@ def _end(state: State, index: int, name: str) -> int:
         assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
     since = jump_to(state, announced.revision)
-    state.set_import_progress(announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b""))
+    ended = announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b"", was_awaited=False)
+    state.set_import_progress(ended)
     return state.revision
 
 
@@ -403,7 +413,9 @@ def _abort(state: State) -> int:
     for number in [*state.leases]:
         state.load_lease(number, None)
     state.discard_stored_rows_at_next_flush()
-    state.set_import_progress(Import(since=state.imported.since))
+    # Otherwise, a cluster that replaces a lost one would serve without keys or users until the next import (M12).
+    phase = FILLING if state.imported.was_awaited else INACTIVE
+    state.set_import_progress(Import(phase, state.imported.since))
     return 0
 
 

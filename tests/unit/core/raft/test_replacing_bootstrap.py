@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 from simulator.witness import ScriptedWitness
+from support.commands import copy_of
 from support.marks import only_long
 
 from food.conditions.catalog import Code
@@ -101,6 +102,23 @@ def test_only_an_import_ends_the_block_and_it_may_have_any_name():
     steps = [sim.send("n1", "import_begin", "file", 0, 0, 0, 5, b""), sim.send("n1", "import_end", "file")]
     sim.run(500)
     assert [*map(sim.status, steps)] == [0, 0] and not state.importing and state.revision > LOST_REVISIONS
+
+
+def test_an_aborted_import_leaves_the_clients_blocked_until_the_block_itself_is_given_up():
+    sim = lost_cluster()
+    request(sim)
+    promote(sim)
+    state = sim.replica("n1").local.state
+    for _ in range(2):  # the second one resumes
+        sim.send("n1", "import_begin", "file", 1, 0, 1, 5, b"")
+    sim.run(500)
+    assert state.imported.name == "file" and copy_of(state).imported == state.imported
+    sim.send("n1", "import_give_up")
+    sim.run(500)
+    assert_protected(sim, "n1")
+    sim.send("n1", "import_give_up")
+    sim.run(500)
+    assert not state.importing
 
 
 def stale_read(sim, name):

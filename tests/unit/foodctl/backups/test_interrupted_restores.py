@@ -24,7 +24,7 @@ from food.core.state import imports, replacement
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
 from food.foodctl.backups import import_steps, restore
-from food.foodctl.backups.file import Reader
+from food.foodctl.backups.file import InvalidBackup, Reader
 from food.foodctl.interface import OperatorClient
 
 OPTIONS = {"empty": [], "replace": ["--replace", "--yes"], "missing": ["--missing"]}
@@ -234,3 +234,19 @@ def test_it_can_be_given_up_even_if_that_is_interrupted_too(fake_primary, tmp_pa
             break
     assert len(blocked_points) > 5 and point >= 4
     scenario.finish()
+
+
+def test_failed_restore_after_a_total_loss_opens_no_empty_store(fake_primary, tmp_path, monkeypatch):
+    def changed_file(*_):
+        raise InvalidBackup("it was changed while it was read")
+
+    foodctl = Foodctl(fake_primary.endpoints)
+    fake_primary.bootstrap()
+    fake_primary.caller, fake_primary.exports = ROOT, Exports("test")
+    foodctl("backup", tmp_path / "saved", code=0)
+    fake_primary.state.set_import_progress(imports.Import(imports.FILLING))  # as a bootstrap for a restore does
+    monkeypatch.setattr(import_steps, "_send", changed_file)
+    assert import_steps.STILL_AWAITED in foodctl("restore", tmp_path / "saved", code=6).err
+    assert fake_primary.write(SHARED, "put", b"k", b"v").status == "refused"
+    assert import_steps.ABORTED in foodctl("restore", "--give-up", code=0).out
+    assert fake_primary.write(SHARED, "put", b"k", b"v").status == 0
