@@ -11,6 +11,11 @@ from food.foodctl import members
 from food.foodctl.interface import confirm
 from food.foodctl.messages import warn
 
+TAKES_RECORD = (
+    "it takes over the former cluster's record at the witness. If that cluster is only stopped, it could then neither"
+    " fail over nor start on one node. For a rehearsal, answer no, and use a witness file with a new name"
+)
+
 
 def bootstrap_if_lost(options: argparse.Namespace, client: Client) -> None:
     """If food waits for an operator because no node has data, ask, and create a cluster that blocks all clients."""
@@ -27,6 +32,8 @@ def bootstrap_if_lost(options: argparse.Namespace, client: Client) -> None:
         raise Refused("nothing was changed: install the same version of food on all nodes, and restart it there")
     names = printable(", ".join(nodes))
     warn(f"no node has data, so a new cluster of {names} will replace the former one, whose data cannot be used again")
+    if any(node.witness_offered for node in status.nodes.values()) and len(nodes) <= 2:
+        warn(TAKES_RECORD)  # the witness cannot tell a lost cluster from one that is only stopped
     confirm(options, "Create the new cluster?")
     members.bootstrap_cluster(client, nodes, True, options.timeout or members.WAIT_S, for_restore=True)
     warn("the new cluster serves no key until a restore has finished")
