@@ -31,6 +31,7 @@ VERDICTS = {
     "The reserve of a full store": QUOTA,
     "Backups and restores": {
         "temporary space": DISK,
+        "changes that": OWN,
         "time for which": OWN,
         "concurrent `etcdctl snapshot": Limit.ETCD_SNAPSHOTS,
         "size of a backup": OWN,
