@@ -40,6 +40,8 @@ def rehearse(cluster):
     cluster.wait(lambda: "no node has data" in str(cluster.foodctl("--id=spare", "status")), "the spare clone")
     for words in (("restore", f"{FILES}/food.backup"), ("member", "bootstrap", *cluster.hosts)):
         assert "food witness add" in cluster.foodctl("--id=spare", *words, "--yes", node="n1", code=REFUSED).err
+    cluster.log(str(cluster.foodctl("--id=spare", "setup", "--yes", "witness=")))  # the way to start without it
+    cluster.foodctl("--id=spare", "--timeout=60", "restore", f"{FILES}/food.backup", "--yes", node="n1", code=0)
     cluster.operator("pcs", "resource", "delete", "spare")
     cluster.remove_records("spare")
 
