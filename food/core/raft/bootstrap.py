@@ -53,6 +53,9 @@ class Bootstrap:
         self.intent = intent
         self._abandoned_revision = self._seen_revision
 
+    def set_wanted_cluster(self, cluster: str) -> None:
+        self.wanted_cluster = cluster
+
     def on_witness_record(self, witness: str, record: Record | None, revision: int) -> None:
         """Remember the witness's record. If another cluster has written it since the operator's request, cancel that.
 

@@ -15,12 +15,11 @@ The gate's own process keeps this state, which therefore survives a restart of t
 
 from __future__ import annotations
 
-from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory
+from food.core.two_nodes.record_history import READ_GAP_MS, WRITE_SEEN_MS, RecordActivity, RecordHistory
 from food.shared.wire.witness import WitnessReply
 
 # A peer whose food fails just after the evidence fences at its own bound. One more bound lets that fencing finish.
 BOUNDS_AFTER_EVIDENCE_MIN = 2
-WRITE_SEEN_MS = 4_500  # reads that span this time show a write of any primary that reaches the witness
 CHECKED_MS_MAX = 10_000  # how long such reads count. The gate needs this long to replace those of a daemon that hangs
 PEER_HEARD_MS = 1_000  # a peer that has replied so recently has not yet claimed
 DUE_BOUNDS = 2  # this close to the limit, a claim by the peer would no longer end its wait in time
