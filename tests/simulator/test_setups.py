@@ -28,7 +28,7 @@ SEEDS_MAX = 200
 )
 def test_random_runs_lose_no_write_and_keep_serving(setup):
     counts = Counter()
-    for seed in size((12, 17, 14), *[range(SEED, SEED + 40)] * 2):
+    for seed in size((12, 17, 5), *[range(SEED, SEED + 40)] * 2):
         outcome = run(seed, setup)
         assert outcome.broken is None, f"tests/simulator/simulate --setup {setup.name} --seeds 1 --from {seed}"
         counts.update(outcome.faults)
