@@ -55,10 +55,7 @@ POLL_S = 0.001
 TRANSPORT_FILES = ("channels.py", "shared_channel.py", "sockets.py")
 API_FILES = ("range_reader.py", "keys.py", "leases.py", "client.py", "waiting.py")
 
-pytestmark = [
-    pytest.mark.filterwarnings("ignore::ResourceWarning"),  # an interrupted constructor drops what it has opened
-    pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning"),
-]
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # an interrupted constructor drops what it opened
 
 
 class Store(NamedTuple):

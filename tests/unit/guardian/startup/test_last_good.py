@@ -17,9 +17,6 @@ from food.shared.parameter_files import read_json
 from food.shared.parameters import InvalidParameter
 from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 
-# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-
 
 def given(directory: Path, **more: str) -> dict[str, object]:
     return {"id": "food", "data_dir": f"{directory}/data/", "key_file": str(directory / "secret"), **more}

@@ -5,16 +5,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import pytest
 from support.fake_cli import write_secret
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.start_check import StartCheck
-
-# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 def complaints(directory: Path, before: str, after: str) -> list[Condition] | None:

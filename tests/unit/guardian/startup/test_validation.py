@@ -27,8 +27,6 @@ from food.shared.parameters import CONFIG_PARAMETERS, InvalidParameter
 from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 from food.shared.security.witness_file import SKIP_WITNESS_VARIABLE
 
-# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
-pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to run the daemon as another user")
 
 
