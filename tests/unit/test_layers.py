@@ -78,6 +78,7 @@ CORE_MAY_IMPORT = {
     "binascii",
     "bisect",
     "collections",
+    "contextlib",
     "dataclasses",
     "enum",
     "functools",

@@ -15,8 +15,8 @@ The gate's own process keeps this state, which therefore survives a restart of t
 
 from __future__ import annotations
 
-from food.core.two_nodes.record_history import READ_GAP_MS, WRITE_SEEN_MS, RecordActivity, RecordHistory
-from food.shared.wire.witness import WitnessReply
+from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory
+from food.shared.wire.witness import WRITE_SEEN_MS, WitnessReply
 
 # A peer whose food fails just after the evidence fences at its own bound. One more bound lets that fencing finish.
 BOUNDS_AFTER_EVIDENCE_MIN = 2

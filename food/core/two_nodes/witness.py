@@ -15,9 +15,17 @@ from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Goodbye, Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import Result
-from food.core.two_nodes.record_history import READ_GAP_MS, WRITE_SEEN_MS, RecordActivity, RecordHistory, parse_record
+from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory, parse_record
 from food.shared.wire.roles import Role
-from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, WitnessCall, WitnessReply, pack_record
+from food.shared.wire.witness import (
+    NO_WITNESS,
+    UNKNOWN_WITNESS,
+    WRITE_SEEN_MS,
+    Record,
+    WitnessCall,
+    WitnessReply,
+    pack_record,
+)
 
 CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
 EMPTY_CALL_INTERVAL_MS = 1_000  # an empty node reads it this often, to learn soon whether a primary writes it

@@ -14,6 +14,7 @@ from food.shared.wire.unpack import is_uint63, unpack_one
 NO_WITNESS = ""  # in place of a witness ID: the parameter is unset
 UNKNOWN_WITNESS = "?"  # the parameter is set but its file cannot be used, or the parameters are not known yet
 RECORD_ITEMS_MAX = 16
+WRITE_SEEN_MS = 4_500  # reads that span this time show a write of any primary that reaches the witness
 
 
 class Record(NamedTuple):

@@ -7,9 +7,8 @@ from simulator.witness import ScriptedWitness
 
 from food.conditions.catalog import Code
 from food.core.raft.messages import Seal, Sealed
-from food.core.two_nodes.record_history import WRITE_SEEN_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_TIMEOUT_MS
-from food.shared.wire.witness import UNKNOWN_WITNESS, Record, pack_record
+from food.shared.wire.witness import UNKNOWN_WITNESS, WRITE_SEEN_MS, Record, pack_record
 
 WITNESS_SHOWS = {"unset": False, "new": False, "lost": False, "used": True, "silent": None, "without a file": None}
 

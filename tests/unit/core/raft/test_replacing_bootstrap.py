@@ -14,9 +14,8 @@ from food.core.raft.messages import Append, Member, MemberList, SupportedVersion
 from food.core.raft.replica_state import LOST_REVISIONS
 from food.core.roles.lost_revisions import CLOCK_BEGINS_MS, replacements_revision, survivors_revision
 from food.core.state.commands import AWAITED_IMPORT_VERSION, WITNESS_VERSION
-from food.core.two_nodes.record_history import WRITE_SEEN_MS
 from food.core.two_nodes.witness import CALL_INTERVAL_MS, EMPTY_CALL_INTERVAL_MS
-from food.shared.wire.witness import Record, pack_record, unpack_record
+from food.shared.wire.witness import WRITE_SEEN_MS, Record, pack_record, unpack_record
 
 FORMER = pack_record(Record("former", 7, 900))
 WATCH_MS = WRITE_SEEN_MS + 2 * EMPTY_CALL_INTERVAL_MS
