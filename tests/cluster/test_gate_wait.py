@@ -245,6 +245,7 @@ def assert_fenced_at_the_bound(cluster, dead, survivor):
     assert_only_survivor(cluster, survivor)
 
 
+@only_long
 def test_a_node_without_food_spares_the_one_that_serves_until_the_advice_of_status_is_followed(pair):
     _, loser = victim_and_survivor(pair, "primary")
     stop_food(pair, loser)
