@@ -20,7 +20,7 @@ def flip_bit(data, bit=-1):
 
 def private_key(key):
     """Return a copy of a key that shares no memory with it, and whose hash is cached as a dictionary leaves it."""
-    copy = bytes(bytearray(key))
+    copy = b"".join((b"", key))  # from Python 3.15 on, bytes() returns the shared object for a single byte
     hash(copy)
     return copy
 
