@@ -156,7 +156,7 @@ def test_resource_recreated_without_its_data_is_bootstrapped_by_command(settled_
     for node in cluster.hosts:
         cluster.operator("sh", "-c", f"rm -r /var/lib/food/* /run/food/{RESOURCE}", node=node)
     cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
-    *_, restore = commands(cluster)
+    *_, restore, _bootstrap = commands(cluster)
     cluster.operator("sh", "-c", restore.replace("FILE", "/run/backup --yes"))
     assert cluster.operator("foodctl", "get", "lamp") == "on"
 
@@ -176,7 +176,7 @@ def test_data_of_an_external_resource_is_brought_back(tmp_path: Path) -> None:
         for node in cluster.hosts:
             units.start(node)
         cluster.operator("pcs", "resource", "enable", RESOURCE)
-        *steps, _bootstrap, _restore = commands(cluster)
+        *steps, _restore, _bootstrap = commands(cluster)
         for step in steps:
             if "cleanup" in step:
                 cluster.operator("crm_resource", "--wait")

@@ -36,4 +36,4 @@ def bootstrap_if_lost(options: argparse.Namespace, client: Client) -> None:
         warn(TAKES_RECORD)  # the witness cannot tell a lost cluster from one that is only stopped
     confirm(options, "Create the new cluster?")
     members.bootstrap_cluster(client, nodes, True, options.timeout or members.WAIT_S, for_restore=True)
-    warn("the new cluster serves no key until a restore has finished")
+    warn("the new cluster serves no key until a restore has finished. If this one is interrupted, run it again")
