@@ -232,7 +232,8 @@ class Model:
             self.leases |= dict(msgpack.unpackb(args[0]))
             self.rows |= rows
         elif step == "give_up":
-            self.importing, self.awaited = self.awaited, None
+            if self.importing[0]:  # only an import ends a bootstrap's block
+                self.importing, self.awaited = self.awaited, None
             self.imported, self.rows, self.leases = None, {}, {}
         elif (keys, leases) == (len(self.rows), len(self.leases)):
             self.revision = self.compacted = max(revision, self.revision + 2)

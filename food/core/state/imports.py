@@ -414,7 +414,8 @@ def _abort(state: State) -> int:
         state.load_lease(number, None)
     state.discard_stored_rows_at_next_flush()
     # Otherwise, a cluster that replaces a lost one would serve without keys or users until the next import (M12).
-    phase = FILLING if state.imported.was_awaited else INACTIVE
+    # An operator repeats an abort whose reply was lost, so a second one must not end the wait either.
+    phase = FILLING if state.imported.was_awaited or state.imported.is_awaited else INACTIVE
     state.set_import_progress(Import(phase, state.imported.since))
     return 0
 

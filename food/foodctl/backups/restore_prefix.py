@@ -7,6 +7,7 @@ Invariants:
 - Only what the plan has counted is overwritten or deleted: each write compares the key's revision.
 - Before the first write, the prefix's current keys are in a durable file, with which the same command goes back.
 - An interrupted run can be finished. Its writes may push its revision out of the history, so that is saved, too.
+- The last line undoes the whole restore, including the unfinished runs that this one has continued.
 - Success means that every difference in the plan was written.
 """
 
@@ -30,8 +31,16 @@ from food.client.retry import REQUEST_BYTES_MAX, TXN_PARTS_MAX
 from food.client.text import display_text
 from food.client.transaction import Delete, Put
 from food.foodctl.backups import restore_plan as plan
-from food.foodctl.backups.replace_saved import SavedFile
-from food.foodctl.backups.source import Source, open_backup, open_revision, read_spool, warn_if_foreign, write_spool
+from food.foodctl.backups.replace_saved import SavedFile, mark_unfinished, unmark_unfinished
+from food.foodctl.backups.source import (
+    Source,
+    open_backup,
+    open_revision,
+    read_spool,
+    warn_if_foreign,
+    warn_if_in_history,
+    write_spool,
+)
 from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import COMPARE, argument_bytes, confirm, make_client, print_result, report_error
 from food.foodctl.messages import warn
@@ -128,7 +137,12 @@ def from_file(options: argparse.Namespace, source: Source) -> int:
     with make_client(options) as client:
         if source.is_protected and not (options.no_users or client.users_on()):
             raise Refused(plan.IN_USE)
-        return _restore(options, client, source, SavedFile(client))
+        if options.missing:
+            warn_if_in_history(client, source, options.prefix)
+        code = _restore(options, client, source, SavedFile(client))
+    if not code and not options.missing:
+        unmark_unfinished(options.file)  # if this was the undo of an unfinished run
+    return code
 
 
 def from_history(options: argparse.Namespace) -> int:
@@ -161,12 +175,14 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
     with open_revision(client, options.prefix) as current, guarded_temporary_file() as spool:
         difference = Difference(options, source, current, spool)
         saved_path = files.prefix_path(options.prefix, source.origin.revision, current.origin.revision)
-        for earlier in files.earlier_prefix_paths(options.prefix, source.origin.revision, but=saved_path):
-            warn(f"this restore has run before. To go back to the keys before that run: {_command(options, earlier)}")
+        unfinished = files.unfinished_prefix_paths(options.prefix, source.origin.revision)
+        first_path = unfinished[0] if unfinished else saved_path
+        if first_path != saved_path:
+            warn(f"an earlier run did not finish. To go back to the keys before it: {_command(options, first_path)}")
         if not difference.writes:
-            keys = pluralize(current.totals.keys + current.leased, "key")  # 0 reveals a mistyped prefix
-            text = f"nothing was changed: the prefix has {keys}, and needs no restore{_describe_leased(difference)}"
+            text = f"nothing was changed: {_describe_unchanged(options, source, current)}{_describe_leased(difference)}"
             print_result(options, text, {**difference.counts, "saved": None, "undo": None})
+            unmark_unfinished(*unfinished)
             return 0
 
         to_save = {saved_path: current}
@@ -180,11 +196,17 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
             confirm(options, "Restore the keys?")
         for path, contents in to_save.items():
             files.write_prefix(path, contents)
+        mark_unfinished(saved_path)
 
-        undo = _command(options, saved_path)
+        undo = _command(options, first_path)
         warn(f"the current keys are saved. If this is interrupted, run it again here, or undo it with: {undo}")
         unwritten = _write(client, difference, f"run the same command again to finish, or undo it with: {undo}")
-    return _report(options, difference, unwritten, saved_path)
+    code = _report(options, difference, unwritten, saved_path, first_path)
+    if not unwritten:
+        unmark_unfinished(saved_path, *unfinished)
+    elif unwritten == difference.writes:  # this run has changed nothing
+        unmark_unfinished(saved_path)
+    return code
 
 
 def _require_space(client: Client, difference: Difference) -> None:
@@ -203,9 +225,14 @@ def _require_space(client: Client, difference: Difference) -> None:
         plan.require_space(difference.added_bytes, usage._replace(size=usage.size - difference.freed_bytes))
 
 
-def _report(options: argparse.Namespace, difference: Difference, unwritten: int, saved_path: str) -> int:
-    """Print the outcome and the command that undoes it, and return the exit code."""
-    undo = _command(options, saved_path)
+def _report(
+    options: argparse.Namespace, difference: Difference, unwritten: int, saved_path: str, first_path: str
+) -> int:
+    """Print the outcome and the command that undoes it, and return the exit code.
+
+    `saved_path` has the keys before this run, and `first_path` those before the first run that it has continued.
+    """
+    undo = _command(options, first_path)
     fields = {"saved": saved_path, "undo": undo}
     if unwritten:
         text = (
@@ -216,7 +243,12 @@ def _report(options: argparse.Namespace, difference: Difference, unwritten: int,
         return report_error(options, text, COMPARE, unwritten=unwritten, **fields)
     summary = "{added:,} added, {changed:,} changed, {deleted:,} deleted".format_map(difference.counts)
     lines = [f"{pluralize(difference.writes, 'key')} restored: {summary}{_describe_leased(difference)}"]
-    print_result(options, [*lines, f"to undo this: {undo}"], {**difference.counts, **fields})
+    if first_path == saved_path:
+        lines.append(f"to undo this: {undo}")
+    else:
+        lines.append(f"to undo only this run: {_command(options, saved_path)}")
+        lines.append(f"to undo the unfinished run before it, too: {undo}")
+    print_result(options, lines, {**difference.counts, **fields})
     return 0
 
 
@@ -225,7 +257,8 @@ def _show_plan(options: argparse.Namespace, client: Client, source: Source, diff
     if not options.rev:
         made = datetime.fromtimestamp(source.origin.created_s, UTC).isoformat(timespec="seconds")
         origin = f"{source.name}, saved {made}"
-    warn(f"the keys with the prefix '{display_text(argument_bytes(options.prefix))}' go back to {origin}")
+    keys = "missing keys" if options.missing else "keys"
+    warn(f"the {keys} with the prefix '{display_text(argument_bytes(options.prefix))}' go back to {origin}")
     counts = "{added:,} will be added, {changed:,} changed and {deleted:,} deleted".format_map(difference.counts)
     warn(counts + _describe_leased(difference))
     warn_if_foreign(client, source)
@@ -234,6 +267,14 @@ def _show_plan(options: argparse.Namespace, client: Client, source: Source, diff
     warn(f"the prefix's current keys are first saved in {where}")
     for text in plan.PREPARE_APPLICATIONS:
         warn(text)
+
+
+def _describe_unchanged(options: argparse.Namespace, source: Source, current: Source) -> str:
+    keys = current.totals.keys + current.leased
+    if keys or source.totals.keys or source.leased or options.without:
+        return f"the prefix has {pluralize(keys, 'key')}, and needs no restore"
+    prefix = display_text(argument_bytes(options.prefix))
+    return f"neither {source.name} nor the cluster has a key with the prefix '{prefix}', so check its spelling"
 
 
 def _describe_leased(difference: Difference) -> str:

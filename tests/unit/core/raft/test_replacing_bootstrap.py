@@ -103,7 +103,7 @@ def test_only_an_import_ends_the_block_and_it_may_have_any_name():
     assert [*map(sim.status, steps)] == [0, 0] and not state.importing and state.revision > LOST_REVISIONS
 
 
-def test_an_aborted_import_leaves_the_clients_blocked_until_the_block_itself_is_given_up():
+def test_an_aborted_import_leaves_the_clients_blocked_even_if_the_abort_is_repeated():
     sim = lost_cluster()
     request(sim)
     promote(sim)
@@ -112,12 +112,11 @@ def test_an_aborted_import_leaves_the_clients_blocked_until_the_block_itself_is_
         sim.send("n1", "import_begin", "file", 1, 0, 1, 5, b"")
     sim.run(500)
     assert state.imported.name == "file" and copy_of(state).imported == state.imported
-    sim.send("n1", "import_give_up")
-    sim.run(500)
-    assert_protected(sim, "n1")
-    sim.send("n1", "import_give_up")
-    sim.run(500)
-    assert not state.importing
+    for _ in range(2):
+        abort = sim.send("n1", "import_give_up")
+        sim.run(500)
+        assert sim.status(abort) == 0
+        assert_protected(sim, "n1")
 
 
 def stale_read(sim, name):

@@ -247,6 +247,7 @@ def test_failed_restore_after_a_total_loss_opens_no_empty_store(fake_primary, tm
     fake_primary.state.set_import_progress(imports.Import(imports.FILLING))  # as a bootstrap for a restore does
     monkeypatch.setattr(import_steps, "_send", changed_file)
     assert import_steps.STILL_AWAITED in foodctl("restore", tmp_path / "saved", code=6).err
+    advice = foodctl("restore", "--give-up", "--yes", code=0).out.rpartition("foodctl ")[2]
     assert fake_primary.write(SHARED, "put", b"k", b"v").status == "refused"
-    assert import_steps.ABORTED in foodctl("restore", "--give-up", code=0).out
+    assert import_steps.OPEN in foodctl(*advice.split(), code=0).out
     assert fake_primary.write(SHARED, "put", b"k", b"v").status == 0

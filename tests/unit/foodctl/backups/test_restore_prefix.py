@@ -130,16 +130,47 @@ def test_interrupted_at_any_request_it_is_finished_without_the_history_and_undon
             world.foodctl(*world.command, code=0)
             assert world.keys == GOOD | OTHER
             continue
-        partial += world.keys != GOOD | OTHER
+        is_partial = world.keys != GOOD | OTHER
+        partial += is_partial
         undo = last_command("\n".join(printed))
         printed.clear()
         world.write("compact", world.cluster.state.revision)
-        world.foodctl(*world.command, code=0)
-        assert world.keys == GOOD | OTHER and not [*world.here.glob("*source*")]
-        assert last_command(printed[0]) == undo, "the second run also names the way back to before the first"
+        done = world.foodctl(*world.command, code=0).json()
+        assert world.keys == GOOD | OTHER and not [*world.here.glob("*source*"), *world.here.glob("*unfinished")]
+        assert done["undo"] == (undo if is_partial else None), "the second run's undo goes back to before the first"
         world.follow(undo)
         assert world.keys == WRONG | OTHER
     assert partial
+
+
+@pytest.mark.usefixtures("two_keys_at_a_time")
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_last_line_undoes_an_unfinished_run_unless_that_was_undone(world, monkeypatch, is_undone):
+    with monkeypatch.context() as patch:
+        patch.setattr(restore_prefix, "confirm", lambda *_: world.write("put", b"app/c", b"meanwhile"))
+        undo = world.foodctl(*world.command, code=5).json()["undo"]
+    assert world.keys[b"app/a"] == b"good"
+    later = {b"app/later": b"kept"} if is_undone else {}
+    if is_undone:
+        world.follow(undo)
+        world.set_prefix(WRONG | later)
+    done = world.foodctl(*world.command, "--output=text", code=0)
+    world.follow(last_command(done.out.splitlines()[-1]))
+    assert world.keys == WRONG | OTHER | later
+
+
+def test_missing_keys_of_a_prefix_are_ordinary_writes_that_can_be_undone(world):
+    world.foodctl("backup", "saved", code=0)
+    revision = world.set_prefix({})
+    done = world.foodctl("restore", "saved", "--missing", "--prefix=app/", code=0)
+    assert world.keys == WRONG | OTHER and "--rev" in done.err
+    assert world.cluster.state.revision == revision + 1, "raising the revision would need the role root"
+    world.follow(last_command(done.out))
+    assert world.keys == OTHER
+
+
+def test_mistyped_prefix_is_named(world):
+    assert "'ap/', so check its spelling" in world.foodctl("restore", "--rev=2", "--prefix=ap/", code=0).out
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -173,7 +204,7 @@ def test_saved_files_are_durable_before_the_first_write(world, two_keys_at_a_tim
     monkeypatch.setattr(os, "fsync", lambda descriptor: (synced.add(os.fstat(descriptor).st_ino), fsync(descriptor)))
 
     def checked_txn(*args):
-        assert len(synced) == 3 and synced == {path.stat().st_ino for path in (world.here, *world.here.iterdir())}
+        assert len(synced) == 4 and synced == {path.stat().st_ino for path in (world.here, *world.here.iterdir())}
         return txn(*args)
 
     monkeypatch.setattr(Client, "txn", checked_txn)
