@@ -218,6 +218,13 @@ def test_missing_history_skips_a_test_but_is_an_error_in_ci(tmp_path, monkeypatc
     assert "git fetch --unshallow" in done.stderr
 
 
+def test_a_wrong_option_is_named_and_help_is_no_error():
+    helped = subprocess.run([ROOT / "tests/run", "--help"], capture_output=True, text=True, check=True)
+    refused = subprocess.run([ROOT / "tests/run", "--fast", "--qick"], capture_output=True, text=True)
+    assert "--resume" in helped.stdout
+    assert (refused.returncode, refused.stderr) == (2, f"unknown option: --qick\n{helped.stdout}")
+
+
 def test_python_3_15_is_preferred_to_debians_although_the_shim_of_3_14_fails(tmp_path):
     """The fake Pythons act like pyenv's shims: they work only if PYENV_VERSION names an installed version."""
     (tmp_path / "tests").mkdir()
