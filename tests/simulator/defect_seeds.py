@@ -74,7 +74,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "save_never_closes": DefectSeed(0, "saves", "Violation: a node is silent once its save has been in f"),
     "voters_taken_from_corosync": DefectSeed(6, None, "Violation: a majority durably promised an epoch before "),
     "list_published_before_its_save": DefectSeed(0, None, "Violation: a member list is saved before it is publishe"),
-    "members_identified_by_node": DefectSeed(10, None, "Violation: liveness: the returned node does not rejoin "),
+    "members_identified_by_node": DefectSeed(18, None, "Violation: liveness: the returned node does not rejoin "),
     "membership_confirmed_before_commit": DefectSeed(
         2, None, "Violation: a membership that is confirmed to an operato"
     ),
