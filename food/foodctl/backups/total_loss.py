@@ -18,7 +18,7 @@ TAKES_RECORD = (
 
 
 def bootstrap_if_lost(options: argparse.Namespace, client: Client) -> None:
-    """If food waits for an operator because no node has data, ask, and create a cluster that blocks all clients."""
+    """Create a cluster that blocks all clients, after asking, if food waits because no node has data."""
     status = client.status(everybody=True)
     if not members.is_data_lost(status):
         return
