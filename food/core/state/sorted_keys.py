@@ -54,7 +54,7 @@ def find_position(keys: Sequence[bytes], key: bytes) -> int:
 Place = tuple[int, int]  # the number of one of SortedList's sublists, and a position in it
 
 
-class SortedKeys(SortedList):  # type: ignore[misc]
+class SortedKeys(SortedList):  # type: ignore[misc]  # sortedcontainers has no type annotations
     """Distinct keys in sorted order. Of the inherited methods, those that search do not verify their result.
 
     A method raises RowDamaged, with nothing changed, only if a damaged key is next to the place that it needs. So a
