@@ -198,7 +198,8 @@ def test_an_operators_command_waits(name):
 
 
 @pytest.mark.parametrize(("boot", "waits"), [(BOOT, False), (OTHER_BOOT, True)])
-def test_a_renewal_waits_only_if_it_changes_the_leases_owner(boot, waits):
+@pytest.mark.parametrize("renewal", [("renew", [7]), ("renewals", [8, 7])])
+def test_a_renewal_waits_only_if_it_changes_the_leases_owner(renewal, boot, waits):
     sim, primary, _ = drivers(2)
     primary.node.change_environment(fenced_prefixes=(b"s/",))
     primary.replica.propose("grant", command("grant", 7, 60_000), boot=BOOT)
@@ -207,7 +208,7 @@ def test_a_renewal_waits_only_if_it_changes_the_leases_owner(boot, waits):
     sim.run(100)
     primary.write(b"new")
     last = primary.local.log.last
-    primary.replica.read("renewal", "renew", [7], sim.now, boot=boot)
+    primary.replica.read("renewal", *renewal, sim.now, boot=boot)
     primary.end_save()
     assert (len(primary.replica.waiting.items), primary.local.log.last) == (waits, last)
     primary.next_iteration()

@@ -29,7 +29,7 @@ def set_parameter(sim, prefixes=(b"a/", b"s/")):
 
 def submit(sim, boot, op, *args, at="n1"):
     request = sim._new_request()
-    if op == "renew":
+    if op in ("renew", "renewals"):
         sim.replica(at).read(request, op, [*args], sim.now, boot=boot)
     else:
         sim.replica(at).propose(request, msgpack.packb([0, 0, 0, op, *args]), boot=boot)
@@ -98,6 +98,7 @@ def test_a_new_primary_knows_the_owner():
 
 USES = {
     "renewal": ("renew", 7),
+    "batch of renewals": ("renewals", 8, 7),
     "put": ("txn", [], put(b"s/more"), []),
     "put that keeps the lease": ("txn", [], put(KEY, None), []),
     "put in the branch that does not run": ("txn", [["version", "=", 0, KEY]], put(KEY), [["get", KEY]]),
@@ -142,6 +143,16 @@ def test_a_demoted_primary_does_not_confirm_a_renewal_that_it_cannot_record():
     sim.run_iteration("n1")
     sim.flow()  # before the next tick, at which it steps down
     assert sim.status(request) == "busy"
+
+
+def test_a_batch_does_not_confirm_a_renewal_that_is_not_recorded():
+    sim = pair_with_lease()
+    assert call(sim, REMOTE, "grant", 8, TTL_MS) == (0, TTL_MS)
+    sim.replica("n1").leadership.demote(sim.now, 1_000)
+    request = submit(sim, REMOTE, "renewals", 7, 8)
+    sim.run_iteration("n1")
+    sim.flow()
+    assert sim.result(request) == (0, [None, TTL_MS])
 
 
 def test_a_renewal_that_follows_a_revoke_in_the_log_changes_nothing():
