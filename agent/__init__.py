@@ -11,7 +11,7 @@ daemon_client   requests to the daemon
 diagnosis       why the daemon is not running
 shortage        waiting for free descriptors and processes
 startup         starting the guardian, or adopting one that systemd started
-lingering       the gateway that outlives a stop by `foodctl restart`
+lingering       the gateway that outlives a stop after a crash, or by `foodctl restart`
 shutdown        stopping the guardian, or releasing it
 late_mount      another start once the store's file system is mounted
 restart         the restart for changed parameters that Pacemaker omits

@@ -7,7 +7,7 @@ from agent.ocf import resource_name
 
 RUN_DIRECTORY = os.environ.get("FOOD_RUN_DIR", "/run/food")  # only tests set the variable
 GUARDIAN_LOCK, DAEMON_LOCK, RESTART_LOCK = "guardian.lock", "daemon.lock", "restart.lock"
-GATEWAY_LOCK = "gateway.lock"  # held only by a gateway that is being replaced
+GATEWAY_LOCK = "gateway.lock"  # held only by a gateway that lingers or is being replaced
 TEXT_BYTES_MAX = 4000
 # The directory belongs to the daemon's user, who could put a symbolic link or a named pipe there.
 SAFE_OPEN = os.O_NOFOLLOW | os.O_NONBLOCK

@@ -5,7 +5,12 @@ import time
 
 from agent.background import run_detached
 from agent.daemon_client import DaemonNotRunning, request
-from agent.lingering import end_gateway_unless_start_follows, end_lingering_gateway, request_lingering
+from agent.lingering import (
+    end_gateway_unless_start_follows,
+    end_lingering_gateway,
+    has_daemon_crashed,
+    request_lingering,
+)
 from agent.ocf import OCF_ERR_GENERIC, OCF_SUCCESS, POLL_INTERVAL_S, OcfError, timer
 from agent.processes import SIGKILL, SIGTERM, run_food, signal_holder
 from agent.run_directory import (
@@ -28,7 +33,8 @@ CLEAR_RETRY_S = 0.2
 def stop_instance() -> None:
     remove_run_file("adopting")  # a start that was killed may still have a request in flight
     kill_at = timer.deadline(GRACE_FRACTION)
-    end_lingering_gateway()
+    if not has_daemon_crashed():  # after a crash, the lingering gateway is the one that has the ports
+        end_lingering_gateway()
     may_linger = request_lingering()
     if not (is_guardian_external() and release_external(kill_at)):
         terminate_processes(kill_at)

@@ -14,10 +14,11 @@ from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
 from food.gateway.listen.drain import announce_in_turns, drain, finish_calls
 from food.gateway.listen.listeners import Listeners
-from food.gateway.listen.port_handover import Lingering
+from food.gateway.listen.port_handover import Lingering, is_daemon_loading
 from food.gateway.reports import LINGERING, NOTICE_PREFIX, STDERR, report
 
 LINGER_S_MAX = 60.0  # a gateway without a guardian has no watchdog, and keeps its old access settings
+LOADING_POLL_S = 0.25
 DRAIN_S_MAX = 2.0
 LOCK_CLEAN_UP_S_MAX = 0.3
 PR_SET_PDEATHSIG = 1
@@ -46,6 +47,7 @@ class Shutdown:
                 await finish_calls(self._listeners, self._must_end)
         else:
             await self._listeners.stop_listening()
+        self._must_end.set()  # from here on, nothing postpones the exit
         _exit_within(DRAIN_S_MAX)
         await drain(self._listeners, self._daemons.knows_primary)
         if self._daemons.knows_primary():
@@ -61,13 +63,26 @@ class Shutdown:
             report(NOTICE_PREFIX, f"cannot keep the ports open for the next gateway: {error}")
             return None
         _exit_within(LINGER_S_MAX)
-        asyncio.get_running_loop().call_later(LINGER_S_MAX - DRAIN_S_MAX, self._end_soon)
+        self._time_limit = asyncio.create_task(self._end_at_time_limit())
         parent_monitor.cancel()
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, 0, 0, 0, 0)
         self._services.identity.is_lingering = True
         report(NOTICE_PREFIX, LINGERING)
         os.dup2(null, STDERR)  # nobody will read the guardian's pipe
         return lingering
+
+    async def _end_at_time_limit(self) -> None:
+        """End the lingering after LINGER_S_MAX, which begins anew for as long as the next daemon loads its store.
+
+        The next gateway cannot take the ports earlier, because it gets the encryption keys from that daemon.
+        """
+        while not self._must_end.is_set():
+            left_s, _ = signal.getitimer(signal.ITIMER_REAL)
+            if is_daemon_loading(self._run_dir, self._services.identity):
+                signal.setitimer(signal.ITIMER_REAL, LINGER_S_MAX)
+            elif left_s <= DRAIN_S_MAX:
+                self._end_soon()
+            await asyncio.sleep(LOADING_POLL_S)
 
 
 def _exit_within(seconds: float) -> None:

@@ -1,7 +1,8 @@
 """Supervise the etcd gateway, the guardian's second child, and restart it whenever it exits. Nothing here blocks.
 
 Role, score and monitor do not depend on the gateway. If it is down, the `food-state` node attribute says so.
-A gateway whose command line is outdated lingers, and passes its ports to the next one (protocol.md, G3).
+A gateway lingers if its command line is outdated or its daemon has crashed, and passes its ports to the next one
+(protocol.md, G1 and G3).
 """
 
 import contextlib
@@ -47,12 +48,12 @@ class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None], lock_path: str) -> None:
         """Prepare to start a gateway. `lock_path` is the file that a lingering one locks."""
         self.pid = 0  # 0 while it does not run
-        self.predecessor_pid = 0  # a child that this guardian has replaced, and that has not exited yet
+        self.predecessor_pid = 0  # a child that lingers or was replaced, and that has not exited yet
         self.condition: Condition | None = None  # why the gateway is down or degraded
         self.is_starting = False  # it should run, but has not opened its ports yet
         self.is_outdated = False  # it runs with another command line than it should
         self.has_inherited_port = False
-        self.may_linger = False  # `foodctl restart` has asked for the guardian's stop (G1)
+        self.may_linger = False  # the daemon has crashed, or `foodctl restart` has asked for the stop (G1)
         self.cert_expiries: object = None
         self.limit_warnings: list[Condition] = []
         self._limit_warnings_until = 0.0
@@ -120,11 +121,11 @@ class GatewayProcess:
 
     def _let_linger(self, argv: Sequence[str], now: float) -> None:
         """Stop supervising the gateway, which now waits for its successor, and start that if one should run."""
-        if self.may_linger:
-            self._log("notice", f"the etcd gateway keeps its ports open for the restart, as process {self.pid}")
-        else:
+        if argv:
             self._log("notice", f"replacing the etcd gateway because its settings have changed: process {self.pid}")
-            self.predecessor_pid = self.pid
+        else:
+            self._log("notice", f"the etcd gateway keeps its ports open for the restart, as process {self.pid}")
+        self.predecessor_pid = self.pid
         self._forget_process()
         self.reconcile(argv, now)
 

@@ -373,7 +373,6 @@ class Guardian:
         self.daemon.read_stderr()
         self.cli_runner.read()
         if self.signals.termination_requested():
-            self.gateway.may_linger = self.signals.is_restart and not self.external
             self.stop(now)
         for pid, status in reap_children():
             self.on_child_exit(pid, status, now)
@@ -425,6 +424,8 @@ class Guardian:
             self.activity_watch.begin_if_due(now)
             self.drill_watch.begin_if_due(now)
             self.fencing_watch.begin_if_due(self.reconciler.other_members, self.parameters, now)
+        expects_start = self.signals.is_restart or self.reconciler.phase == "dead"
+        self.gateway.may_linger = expects_start and not self.external
         self.gateway.reconcile(self.gateway_command(), now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
@@ -502,7 +503,7 @@ class Guardian:
 
     def daemon_died(self, status: int, now: float) -> None:
         self.daemon.on_exit(status)
-        if not self.stop_requested:
+        if self.external and not self.stop_requested:
             self.gateway.kill(now)  # a drain could delay the recovery
         self.daemon_link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()

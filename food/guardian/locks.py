@@ -17,7 +17,7 @@ import time
 GUARDIAN_LOCK = "guardian.lock"
 DAEMON_LOCK = "daemon.lock"
 TOOLS_LOCK = "tools.lock"
-GATEWAY_LOCK = "gateway.lock"  # held by a gateway that is being replaced (food/gateway/listen/port_handover.py)
+GATEWAY_LOCK = "gateway.lock"  # held by a lingering or replaced gateway (food/gateway/listen/port_handover.py)
 # Other processes test a lock by taking it briefly in shared mode, so retry before concluding that it is held.
 ACQUIRE_TIMEOUT_S = 0.2
 RETRY_INTERVAL_S = 0.01

@@ -28,7 +28,7 @@ class SignalPipe:
     """A self-pipe that makes the HANDLED_SIGNALS wake a poll object."""
 
     def __init__(self, poller: select.poll) -> None:
-        self.is_restart = False  # SIGUSR1 has arrived: the agent's stop is part of `foodctl restart`
+        self.is_restart = False  # SIGUSR1 has arrived: the agent expects a start to follow its stop
         self._descriptor, self._writing = os.pipe()
         os.set_blocking(self._descriptor, False)
         os.set_blocking(self._writing, False)

@@ -57,7 +57,7 @@ def test_the_readmes_commands_show_and_move_the_primary(ready_pair, load):
 
 
 def test_the_backup_is_promoted_when_the_primarys_daemon_is_killed(ready_pair, load):
-    """Pacemaker learns of the failure without a monitor's help."""
+    """Pacemaker learns of the failure without a monitor's help, and the node's etcd port stays open."""
     victim, survivor = victim_and_survivor(ready_pair, "primary")
     with ready_pair.rarely_monitored():
         pid = ready_pair.kill(victim)
@@ -66,6 +66,8 @@ def test_the_backup_is_promoted_when_the_primarys_daemon_is_killed(ready_pair, l
         ready_pair.settle()
         assert ready_pair.instances() == {survivor: "Promoted", victim: "Unpromoted"}
         ready_pair.assert_died(victim, "killed by signal 9")
+        ready_pair.wait(lambda: not ready_pair.wait_status(victim)["gateway_starting"], "the next gateway")
+        assert ready_pair.wait_status(victim)["port_kept"]
 
 
 def test_one_node_continues_and_the_other_is_fenced_when_the_link_is_cut(ready_pair, load):

@@ -246,9 +246,9 @@ def foodctl_restart(plane: ControlPlane, load: Load, node: str) -> None:
 
 @pytest.mark.parametrize("event", [move, kill_daemon, kill_gateway, foodctl_restart])
 def test_an_event_at_the_primary_loses_nothing_and_restarts_no_workload(plane: ControlPlane, event, figures) -> None:
-    # An API server uses only food on its own node, so a crash of that may cost the leaders there their lease.
+    # An API server uses only food on its own node, so a crash of that gateway may cost the leaders there their lease.
     load, leaders, node = Load(plane, event.__name__.replace("_", "-")), plane.leaders("n1"), plane.cluster.primary()
-    interrupted = [node] if event in (kill_daemon, kill_gateway) else []
+    interrupted = [node] if event is kill_gateway else []
     with load.checked(*plane.nodes, interrupted=interrupted), Pods(plane).always_served(), load.writing(*plane.apis):
         event(plane, load, node)
         plane.cluster.repair()

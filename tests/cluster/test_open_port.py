@@ -1,4 +1,4 @@
-"""etcd's clients through restarts and changes on the recommended pair, and stops that must leave nothing running."""
+"""etcd's clients through restarts, crashes and changes on the default pair, and stops that leave nothing running."""
 
 import contextlib
 import json
@@ -134,6 +134,32 @@ def test_a_client_of_one_node_keeps_its_watch_lease_and_lock_through_a_restart(p
             one.assert_undisturbed()
     assert all(pair.daemon(node) != pid and pair.wait_status(node)["port_kept"] for node, pid in before.items())
     assert not pair.failures()
+
+
+def test_a_client_of_one_node_keeps_its_watch_lease_and_lock_through_a_crash(pair):
+    takeovers.wait_takeover_ready(pair)
+    node = pair.primary()
+    with contextlib.ExitStack() as stack:
+        clients = Clients(pair, node, stack)
+        pair.wait_restarted(node, pair.kill(node))
+        wait_ports_open(pair)
+        pair.wait(lambda: len(pair.lab.pids_of(node, GATEWAY)) == 1, "one gateway")
+        time.sleep(TTL_S)  # a lease that its client no longer renews has expired by then
+        clients.assert_undisturbed()
+    assert pair.wait_status(node)["port_kept"]
+    pair.repair()
+
+
+def test_no_process_is_left_if_a_standby_follows_a_crash(pair):
+    (node,) = pair.backups()
+    with pair.with_property("transition-delay", f"{TRANSITION_DELAY_S}s", "0s"):
+        pair.kill(node)
+        pair.standby(node)
+        pair.wait(lambda: not pair.lab.pids_of(node, PROCESSES), "no process of food", LINGER_S_MAX / 2)
+    assert "keeps its ports open" in pair.lab.path(node, FOOD_LOG).read_text().rpartition("started the daemon")[2]
+    pair.standby(node, on=False)
+    pair.repair()
+    wait_served(pair)
 
 
 def test_clients_notice_nothing_while_a_node_enters_and_leaves_corosyncs_list(pair):

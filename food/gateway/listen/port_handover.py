@@ -26,6 +26,7 @@ from food.gateway.listen.listeners import Listeners
 from food.gateway.listen.sockets import wait_readable
 
 LOCK_FILE, PARENT_FILE, SOCKET_FILE, GUARDIAN_LOCK = "gateway.lock", "gateway.parent", "ports.sock", "guardian.lock"
+DAEMON_LOCK = "daemon.lock"
 POLL_S = 0.05
 CATCH_UP_S_MAX = 20.0  # how long the next gateway leaves the clients to the lingering one while its own daemon lags
 REPLY_S_MAX = 3.5  # then the lingering gateway counts as stalled, as it would under a guardian
@@ -51,6 +52,15 @@ def _read_pid(path: str) -> bytes:
         return b"".join(file.read().split()[:1])
 
 
+def _is_locked(path: str) -> bool:
+    try:
+        with open(path, "rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
 def _stat_fields(pid: int) -> list[bytes]:
     """Return the fields of /proc/PID/stat, beginning with the state and the parent's PID. Raises OSError."""
     with open(f"/proc/{pid}/stat", "rb") as file:
@@ -63,6 +73,10 @@ class Lingering:
     def __init__(self, run_dir: str):
         """Take the lock, which is held until the process exits, and listen for the next gateway. Raises OSError."""
         self._run_dir = run_dir
+        # After two crashes in a row, the gateway that this one has replaced may still be finishing its calls.
+        if _is_locked(f"{run_dir}/{LOCK_FILE}"):
+            with suppress(ProcessLookupError, ValueError):
+                os.kill(int(_read_pid(f"{run_dir}/{LOCK_FILE}")), signal.SIGKILL)
         with ExitStack() as on_error:
             lock = os.open(f"{run_dir}/{LOCK_FILE}", os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o644)
             on_error.callback(os.close, lock)
@@ -128,13 +142,9 @@ class Lingering:
         return True
 
 
-def _has_predecessor(run_dir: str) -> bool:
-    try:
-        with open(f"{run_dir}/{LOCK_FILE}", "rb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)
-    return False
+def is_daemon_loading(run_dir: str, identity: Identity) -> bool:
+    """Return whether this node's daemon runs, but does not answer yet. Its guardian limits how long that may last."""
+    return identity.status.node is None and _is_locked(f"{run_dir}/{DAEMON_LOCK}")
 
 
 async def take_sockets(run_dir: str, identity: Identity) -> list[socket.socket]:
@@ -144,7 +154,7 @@ async def take_sockets(run_dir: str, identity: Identity) -> list[socket.socket]:
     """
     clock = asyncio.get_running_loop().time
     deadline, revision = clock() + CATCH_UP_S_MAX, None
-    while _has_predecessor(run_dir) and clock() < deadline:
+    while _is_locked(f"{run_dir}/{LOCK_FILE}") and clock() < deadline:
         await identity.refresh()
         if identity.status.reaches_primary:
             revision = await identity.newest_revision() if revision is None else revision

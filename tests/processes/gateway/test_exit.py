@@ -4,6 +4,7 @@ tests/processes/agent/test_lingering.py has the real agent and guardian.
 """
 
 import contextlib
+import fcntl
 import http.client
 import itertools
 import os
@@ -12,6 +13,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 
@@ -325,6 +327,19 @@ def test_a_gateway_lingers_only_for_a_limited_time(lone_guardians):
     gateway.process.send_signal(signal.SIGUSR1)
     lone_guardians.assert_exits(gateway)
     assert LINGERING_LINE in lone_guardians.lines(gateway)
+
+
+@only_long
+def test_the_time_in_which_the_next_daemon_loads_does_not_count(guardians):
+    limit_s, node = 4, guardians.node
+    old = guardians.listening({"shutdown.LINGER_S_MAX": HOUR_S + limit_s})  # it drains DRAIN_S_MAX before that
+    node.kill(signal.SIGKILL)
+    with (node.run_dir / "daemon.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        guardians.linger(old)
+        with unfailing_writes(old.endpoint):
+            time.sleep(2 * limit_s)
+    guardians.assert_exits(old)
 
 
 @only_long
