@@ -405,12 +405,13 @@ def load_agent() -> Any:
 def _small_limits() -> None:
     """Lower the limits so that a second of writes causes flushes, checkpoints, compaction and multi-chunk snapshots."""
     from food.core.catch_up import donor
+    from food.core.environment import SizeBounds
     from food.core.raft import replica_state, snapshot
     from food.daemon.storage import database, segments
 
     # Flushes follow the writes. By time they are rare, because each one sweeps, even on an idle node.
     replica_state.FLUSH_ENTRIES, replica_state.FLUSH_BYTES = 20, 90_000
-    replica_state.KEEP_ENTRIES, replica_state.KEEP_BYTES = 300, 300_000
+    SizeBounds.kept_entries, replica_state.KEEP_BYTES = 300, 300_000
     snapshot.CHUNK_BYTES_MAX = 20_000
     donor.SOURCE_IDLE_MS = 300  # else the log is kept for a reader that was killed
     database.CHECKPOINT_BYTES = 256 * 1024

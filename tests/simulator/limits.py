@@ -8,6 +8,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from food.core.catch_up import donor, throttle
+from food.core.environment import SizeBounds
 from food.core.integrity import memory_scrubber
 from food.core.raft import iteration_budget, replica_state, snapshot
 from food.core.requests import bulk_writes, watches
@@ -22,8 +23,8 @@ SMALL = {
     (iteration_budget, "LAG_STEP_WORK"): 1,
     (bulk_writes, "BULK_WORK_MIN"): 3,
     (bulk_writes, "UNAPPLIED_WORK_MAX"): 3,
-    (replica_state, "KEEP_ENTRIES"): 8,
-    (replica_state, "KEEP_BYTES"): 2_000,
+    (SizeBounds, "kept_entries"): 8,
+    (replica_state, "KEEP_BYTES"): 2_160,
     (replica_state, "KEEP_FOR_READER_BYTES"): 60_000,
     (replica_state, "COMPACT_ENTRIES_MAX"): 14,
     (replica_state, "HASH_EVERY_ENTRIES"): 4,
@@ -44,7 +45,7 @@ SMALL = {
 MEDIUM = {
     (replica_state, "FLUSH_ENTRIES"): 30,
     (replica_state, "FLUSH_MS"): 500,
-    (replica_state, "KEEP_ENTRIES"): 100,
+    (SizeBounds, "kept_entries"): 100,
     (replica_state, "COMPACT_ENTRIES_MAX"): 170,
     (replica_state, "HASH_EVERY_ENTRIES"): 25,
     (snapshot, "CHUNK_BYTES_MAX"): 1_500,
@@ -58,13 +59,13 @@ MEDIUM = {
 # For long runs with many clients.
 LARGE = MEDIUM | {
     (replica_state, "FLUSH_ENTRIES"): 500,
-    (replica_state, "KEEP_ENTRIES"): 2_000,
+    (SizeBounds, "kept_entries"): 2_000,
     (replica_state, "COMPACT_ENTRIES_MAX"): 1_500,
     (donor, "RANGE_BYTES_MAX"): 20_000,
     (state, "SESSIONS_MAX"): 1_000,
     (state, "SESSION_RESULTS_MAX"): 256,
 }
-Limits = dict[tuple[ModuleType, str], int]
+Limits = dict[tuple[ModuleType | type, str], int]
 
 
 class Sessions(NamedTuple):

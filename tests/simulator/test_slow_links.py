@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 from support.marks import only_long, plain_cases
 
+from food.core.environment import SizeBounds
 from food.core.raft import replica_state
 from food.core.raft.messages import Append, Chunk, FetchReply, Heartbeat
 from food.daemon.net.wire import encode
@@ -70,7 +71,7 @@ class Link:
     ],
 )
 def test_catch_up_adapts_to_the_link(by, kbit_per_s, delay_ms, values, value_bytes, lost):
-    compacts = {(replica_state, "KEEP_ENTRIES"): 1, (replica_state, "FLUSH_MS"): 50}
+    compacts = {(SizeBounds, "kept_entries"): 1, (replica_state, "FLUSH_MS"): 50}
     with bounded(compacts if by == "chunk" else {}):
         sim = ScriptedSimulation(3)
         sim.run(500)

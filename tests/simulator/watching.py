@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from food.core.environment import SizeBounds
 from food.core.raft import replica_state
 from food.core.requests import watches
 from food.core.state.machine import Result
@@ -33,7 +34,7 @@ WATCHING = Profile(
 )
 # With these limits, returning backups need a snapshot, and lagging watches need several replies.
 DENSE = LARGE | {
-    (replica_state, "KEEP_ENTRIES"): 300,
+    (SizeBounds, "kept_entries"): 300,
     (replica_state, "COMPACT_ENTRIES_MAX"): 400,
     (watches, "EVENTS_BYTES_MAX"): 5_000,
     (watches, "SCAN_BACK_MAX"): 1_000,

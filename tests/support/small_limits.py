@@ -6,6 +6,7 @@ import os
 import sys
 
 import food.core.catch_up.throttle
+import food.core.environment
 import food.core.raft.replica_state
 import food.core.raft.snapshot
 import food.core.replica
@@ -16,7 +17,7 @@ from food.daemon.__main__ import main
 
 food.core.raft.replica_state.FLUSH_ENTRIES = 20
 food.core.raft.replica_state.FLUSH_MS = 50
-food.core.raft.replica_state.KEEP_ENTRIES = 40
+food.core.environment.SizeBounds.kept_entries = 40
 food.core.raft.snapshot.CHUNK_BYTES_MAX = 2_000
 food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if rate := os.environ.get("PACE_BYTES_PER_MS"):

@@ -20,7 +20,7 @@ from food.shared.wire.unpack import is_uint63, new, unpack_one
 MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
 VERSION_DIGITS_MAX = 9
 FIRST_ENTRIES = 4  # a log's first entries travel in one message, so that a store has all or none (protocol.md, M12)
-ENTRY_BYTES = 160  # memory overhead per entry
+ENTRY_BYTES = 180  # memory per entry besides its data, provided that entries share their Epoch object
 EPOCH_STARTS_MAX = 1_000  # about 45 bytes each, on disk and in a snapshot's header
 
 # The first position of each of a log's latest epochs, ascending and without a gap. They give the epoch of any entry

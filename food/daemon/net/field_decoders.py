@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
-from functools import cache
+from functools import cache, lru_cache
 from types import NoneType, UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
@@ -92,10 +92,16 @@ def decode_int(value: Any) -> int:
     return value
 
 
+@lru_cache(maxsize=1)
+def _shared_epoch(number: int, candidate: str) -> Epoch:
+    """Return the same object for a repeated epoch. A copy for each log entry would double the entry's overhead."""
+    return Epoch(number, candidate)
+
+
 def decode_epoch(value: Any) -> Epoch:
     number, candidate = value
     if type(number) is int and 0 <= number <= NUMBER_MAX and type(candidate) is str:
-        return new(Epoch, (number, candidate))
+        return _shared_epoch(number, candidate)
     return Epoch(decode_int(number), _decode_text(candidate))  # raises the error for the invalid field
 
 

@@ -14,7 +14,7 @@ import sqlite3
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -355,8 +355,8 @@ class Store:
         base = Position(Epoch(*base_epoch), base_index)
         log = Log(base, base_members, epoch_starts=self._get_epoch_starts(base))
         commit = self._get_meta("commit")
-        for row_commit, entries in self._saved_entries():
-            commit = max(commit, row_commit)
+        for batch_commit, entries in _joined_log_rows(self._saved_entries()):
+            commit = max(commit, batch_commit)
             self._raise_format_for_entries(entries)
             log.append(entry for entry in entries if entry.index > base_index)
             compact_to = min(applied, log.compaction_index(kept_bytes, log.last.index))
@@ -804,6 +804,23 @@ def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
         row.append(entry)
     if row:
         yield row
+
+
+def _joined_log_rows(rows: Iterable[tuple[int, Sequence[Entry]]]) -> Iterator[tuple[int, list[Entry]]]:
+    """Join rows of (commit index, entries) into batches, each with the highest commit index so far.
+
+    A row may hold only one entry, and to compact a long log after each of those would take quadratic time.
+    """
+    batch: list[Entry] = []
+    commit = size = 0
+    for row_commit, entries in rows:
+        commit = max(commit, row_commit)
+        batch += entries
+        size += data_bytes(entries)
+        if size >= ROW_BYTES_MAX or len(batch) >= ROW_ENTRIES_MAX:
+            yield commit, batch
+            batch, size = [], 0
+    yield commit, batch
 
 
 def unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:

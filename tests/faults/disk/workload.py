@@ -17,7 +17,7 @@ import msgpack
 from faults.disk.shim import Shim
 from simulator.disk import Disk
 
-from food.core.environment import Environment
+from food.core.environment import Environment, SizeBounds
 from food.core.raft import replica_state, snapshot
 from food.core.raft.log import EpochStarts, pack_members
 from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
@@ -120,7 +120,7 @@ def small_limits(rng: Random) -> Iterator[None]:
     """Lower the limits so that a few steps cause compaction, checkpoints, multi-chunk snapshots and sweeps."""
     with (
         patch.object(replica_state, "FLUSH_ENTRIES", rng.choice((3, 10))),
-        patch.object(replica_state, "KEEP_ENTRIES", rng.choice((3, 10))),
+        patch.object(SizeBounds, "kept_entries", rng.choice((3, 10))),
         patch.object(replica_state, "COMPACT_ENTRIES_MAX", 7),
         patch.object(snapshot, "CHUNK_BYTES_MAX", 2_000),
         patch.object(database, "CHECKPOINT_BYTES", rng.choice((20_000, 60_000))),

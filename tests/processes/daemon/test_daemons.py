@@ -30,6 +30,7 @@ from support.daemons import (
     recovered,
     report,
     serving,
+    wait_for_failover_readiness,
     wait_for_same_state,
     why,
 )
@@ -213,6 +214,25 @@ def test_a_backup_that_is_down_degrades_the_primary_and_catches_up_by_entries(cl
         assert writer.get(b"29")
     cluster["n3"].kill()
     assert recovered(cluster["n3"]).log.base.index == 0
+
+
+@only_long
+def test_a_backup_that_has_missed_100_000_writes_keeps_its_history() -> None:
+    with serving(2, PORT) as pair, client(pair) as food:
+        wait_for_failover_readiness(pair)
+        old = food.put(b"key", b"old")
+        wait_for_same_state(pair)
+        pair["n2"].kill()
+        latest = food.put(b"key", b"new")
+        while latest < old + 100_000:
+            pair["n1"].foodctl("bench", "--clients", "200", "--seconds", "2", code=0)
+            latest = food.put(b"key", b"new")
+        pair["n2"].start()
+        wait_for_same_state(pair)
+        wait_for_failover_readiness(pair)
+        pair["n1"].kill()
+        pair.promote("n2")
+        assert food.get(b"key", at=old).value == b"old"
 
 
 def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:

@@ -133,7 +133,7 @@ def test_snapshots_and_replacements_are_not_taken_for_damage(tmp_path):
     small_limits = {
         "food.daemon.scrub.pace.PERIOD_MS": 0,
         "food.core.raft.replica_state.FLUSH_MS": 50,
-        "food.core.raft.replica_state.KEEP_ENTRIES": 10,
+        "food.core.raft.replica_state.KEEP_BYTES": 3_000,
         "food.core.raft.snapshot.CHUNK_BYTES_MAX": 2_000,
         "food.daemon.storage.database.CHECKPOINT_BYTES": 64 * 1024,
         "food.daemon.storage.segments.SLACK_BYTES": 0,

@@ -20,7 +20,7 @@ from food.client.retry import VALUE_BYTES_MAX
 PORT = 19_340
 DELAY_S = 0.05
 SHORT_LOG = """import food.core.raft.replica_state as replica_state, runpy
-replica_state.KEEP_ENTRIES, replica_state.FLUSH_MS = {}, 50
+replica_state.KEEP_BYTES, replica_state.FLUSH_MS = {}, 50
 runpy.run_module("food.daemon", run_name="__main__")"""
 ROUTES = {
     (f"127.0.2.{node}", port): ((f"127.0.1.{node}", port), node == 3) for node in (1, 2, 3) for port in (PORT, PORT + 1)
@@ -37,7 +37,7 @@ ROUTES = {
     ],
 )
 def test_catch_up_over_a_slow_link_completes(by, keys, value_bytes, tmp_path):
-    program = "-c", SHORT_LOG.format(2 if by == "snapshot" else 20_000)
+    program = "-c", SHORT_LOG.format(0 if by == "snapshot" else 2**26)
     cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
     cluster.addresses["n3"] = "127.0.2.3"
     with ThrottledLink(ROUTES, 10e6, DELAY_S) as link, cluster, client(cluster, "n1") as food:

@@ -21,7 +21,7 @@ from food.shared.security import passwords
 PORT = 21_710
 FORGETFUL = """
 import food.core.raft.replica_state, food.daemon.__main__
-food.core.raft.replica_state.KEEP_ENTRIES, food.core.raft.replica_state.FLUSH_MS = 1, 100
+food.core.raft.replica_state.KEEP_BYTES, food.core.raft.replica_state.FLUSH_MS = 0, 100
 food.daemon.__main__.main()
 """
 

@@ -12,6 +12,7 @@ from simulator.limits import bounded
 from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
+from food.core.environment import SizeBounds
 from food.core.memory_budget import MIB, MemoryBudget
 from food.core.raft import replica_state, snapshot
 from food.core.raft.messages import Chunk, Fetch, FetchChunk
@@ -23,7 +24,7 @@ KEYS = 12
 @pytest.fixture(autouse=True)
 def small() -> Iterator[None]:
     with bounded(
-        {(replica_state, "KEEP_ENTRIES"): 2, (replica_state, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}
+        {(SizeBounds, "kept_entries"): 2, (replica_state, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}
     ):
         yield
 
@@ -197,7 +198,7 @@ def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None
     sim = bootstrapped(3, 3)
     sim.set_budget("n1", kept_log=1_500, reader_log=2_000, log=20_000)
     log = sim.replica("n1").local.log
-    with bounded({(replica_state, "KEEP_ENTRIES"): 1_000}):
+    with bounded({(SizeBounds, "kept_entries"): 1_000}):
         write(sim, bytes(1_000))
         assert 0 < log.size <= 1_500
         asked = [sim.send("n1", "put", b"k", bytes(1_000)) for _ in range(30)]  # nobody acknowledges

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import msgpack
 import pytest
 
@@ -18,6 +20,7 @@ from food.core.raft.log import (
     unpack_version,
 )
 from food.core.raft.messages import START, Entry, Epoch, Kind, Member, MemberList, Position
+from food.daemon.net.wire import pack_runs, unpack_runs
 
 ONE, TWO = Epoch(1, "a"), Epoch(2, "b")
 FIRST = MemberList(1, "c", (Member("n1", "a"), Member("n2", "b")))
@@ -318,3 +321,15 @@ def test_starts_of_epochs_lead_only_to_a_position_in_their_last_epoch() -> None:
     starts = (Position(ONE, 1), Position(TWO, 3))
     assert [leads_to(starts, Position(TWO, index)) for index in (2, 3, 4)] == [False, True, True]
     assert not leads_to(starts, Position(ONE, 3))
+
+
+def test_the_size_covers_the_memory_of_entries_that_arrive_one_by_one() -> None:
+    log, message = Log(), msgpack.packb(pack_runs([Entry(1, Epoch(1, 32 * "a"), Kind.COMMAND, bytes(50))]))
+    tracemalloc.start()
+    try:
+        for index in range(2_000):
+            log.append(unpack_runs(index, msgpack.unpackb(message)))
+        used_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 0.8 * log.size < used_bytes <= log.size

@@ -30,6 +30,7 @@ ME, OTHER = Member("n1", "a"), Member("n2", "b")
 ONE, TWO, THREE = Epoch(1, "a"), Epoch(2, "b"), Epoch(3, "a")
 LIST = MemberList(1, "c", (ME, OTHER))
 FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
+PUT_BYTES = ENTRY_BYTES + len(put_entry(10).data)
 
 
 @pytest.fixture
@@ -304,20 +305,30 @@ def test_a_slow_disk_delays_no_flush_that_is_needed(local: ReplicaState, cause: 
     assert saved(local, 100_001).changes
 
 
-def test_old_entries_are_removed_once_they_were_flushed(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_ENTRIES", 4)):
+def test_100_000_small_entries_are_kept() -> None:
+    state, data = State(), bytes(400)
+    state.applied = count = 100_000
+    log = Log(entries=[FOUNDING, *(Entry(index, ONE, Kind.COMMAND, data) for index in range(2, count + 1))])
+    local = ReplicaState(Recovered(ME, 2, ONE, log, count, state, {}), "incarnation", Environment(("n1",), 1_000))
+    local.append([put_entry(count + 1)])
+    local.advance(count + 1)
+    save = saved(local, replica_state.FLUSH_MS)
+    assert save.changes and not save.compact
+
+
+def test_a_large_entry_displaces_many_small_ones_at_once(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_BYTES", 100 * PUT_BYTES), ("COMPACT_ENTRIES_MAX", 1)):
         monkeypatch.setattr(replica_state, name, value)
-    local.append([put_entry(index) for index in range(4, 21)])
-    local.advance(20)
-    save = saved(local)
-    assert save.compact == (Position(ONE, 16), LIST)
-    assert save.changes
-    assert local.log.base == Position(ONE, 16)
+    local.append([put_entry(index) for index in range(4, 100)])
+    local.advance(99)
+    assert not saved(local).compact
+    local.append([put_entry(100, value=bytes(50 * PUT_BYTES))])
+    local.advance(100)
+    assert saved(local).compact and local.log.size <= replica_state.KEEP_BYTES
 
 
 def test_entries_that_a_reader_is_about_to_fetch_are_kept(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
-    entry_bytes = ENTRY_BYTES + len(put_entry(1).data)
-    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_ENTRIES", 4), ("KEEP_FOR_READER_BYTES", 30 * entry_bytes)):
+    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_BYTES", 4 * PUT_BYTES), ("KEEP_FOR_READER_BYTES", 30 * PUT_BYTES)):
         monkeypatch.setattr(replica_state, name, value)
     local.keep_log_after = 10
     local.append([put_entry(index) for index in range(4, 21)])
@@ -330,7 +341,7 @@ def test_entries_that_a_reader_is_about_to_fetch_are_kept(local: ReplicaState, m
 
 def test_entries_kept_are_bounded_by_their_size(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 1)
-    monkeypatch.setattr(replica_state, "KEEP_BYTES", 5 * (ENTRY_BYTES + len(put_entry(1).data)))
+    monkeypatch.setattr(replica_state, "KEEP_BYTES", 5 * PUT_BYTES)
     local.append([put_entry(index) for index in range(4, 21)])
     local.advance(10)
     assert saved(local).compact == (Position(ONE, 10), LIST)  # but none that the state tables lack
@@ -341,7 +352,7 @@ def test_entries_kept_are_bounded_by_their_size(local: ReplicaState, monkeypatch
 def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
     local: ReplicaState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_ENTRIES", 2), ("COMPACT_ENTRIES_MAX", 6)):
+    for name, value in (("FLUSH_ENTRIES", 1), ("KEEP_BYTES", 2 * PUT_BYTES), ("COMPACT_ENTRIES_MAX", 6)):
         monkeypatch.setattr(replica_state, name, value)
     local.append([put_entry(index) for index in range(4, 21)])
     local.advance(20)
@@ -353,7 +364,7 @@ def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
     local.advance(24)
     bases = []
     for turn in range(1, 6):
-        local.take_ready(turn * replica_state.FLUSH_MS)
+        local.take_ready(turn)  # only the first flush has to be due
         bases.append(local.log.base.index)
     assert bases == [10, 16, 22, 22, 22], "six a turn, and as many as were flushed"
 
