@@ -5,7 +5,7 @@ from random import Random
 from support.etcd_model import MAX_TXN_OPS, Compare, Delete, Put, Range, Txn
 
 FIRST, END = b"large/", b"large0"
-KEY_BYTES_MAX, VALUE_BYTES_MAX, READ_BYTES_MAX = 1_024, 1_536 * 1_024, 4 * 1_024 * 1_024  # as limits.md has them
+KEY_BYTES_MAX, VALUE_BYTES_MAX, READ_BYTES_MAX = 8_192, 1_536 * 1_024, 4 * 1_024 * 1_024  # as limits.md has them
 ROW_BYTES = 60
 
 

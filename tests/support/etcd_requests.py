@@ -17,8 +17,10 @@ from food.gateway.backend.caller import CALLER
 from food.gateway.proto import errors
 from food.gateway.proto.messages import Message, decode, encode, from_json, to_json
 
-KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more keys, ties sort in no defined order
-ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
+LONG_KEYS = [b"b" * 8_191 + b"a", b"\xff" * 8_192]
+# With more than 12 keys, ties sort in no defined order.
+KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff", *LONG_KEYS]
+ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff", b"b" * 8_192]
 VALUES = [b"", b"0", b"1", b"10", b"\xff"]
 LEASES = [1, 2**63 - 1]
 PATHS = {Put: "kv/put", Delete: "kv/deleterange", Range: "kv/range", Txn: "kv/txn"}

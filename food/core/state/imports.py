@@ -41,6 +41,7 @@ from food.core.state.commands import (
     InvalidCommand,
     Result,
     check_key,
+    check_key_version,
     check_value,
     has_types,
     refused,
@@ -227,7 +228,7 @@ def check(op: str, args: Sequence[Any], log_version: int) -> None:
         if users := args[-1]:
             check_version(Table(), "load", [users], log_version)
     elif op == ROWS:
-        _check_items(*args[1:])
+        _check_items(args[1], args[2], log_version)
 
 
 def check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
@@ -248,7 +249,7 @@ def check_announcement(name: str, keys: int, leases: int, size: int, revision: i
         Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users], LOG_VERSION)
 
 
-def _check_items(leases: bytes, rows: bytes) -> None:
+def _check_items(leases: bytes, rows: bytes, log_version: int) -> None:
     """Raise InvalidCommand unless every packed lease and row of an `import_rows` command is valid."""
     for lease in unpack_list(ROWS, leases):
         match lease:
@@ -257,19 +258,22 @@ def _check_items(leases: bytes, rows: bytes) -> None:
         text = f"an imported lease must be [ID, ttl_ms], with a nonzero ID and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
         raise InvalidCommand("bad_request", text)
     for row in unpack_list(ROWS, rows):
-        check_row(row, ROW_TYPES, "an imported row must be [key, value, revision, created, version, lease]")
+        check_row(
+            row, ROW_TYPES, "an imported row must be [key, value, revision, created, version, lease]", log_version
+        )
         key, _, revision, created, version, lease_id = row
         if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(lease_id)):
             text = f"imported key {key!r:.80} needs 0 < created <= revision, a positive version and a 64-bit lease"
             raise InvalidCommand("bad_request", text)
 
 
-def check_row(row: Any, types: list[type], malformed_text: str) -> None:
+def check_row(row: Any, types: list[type], malformed_text: str, log_version: int) -> None:
     """Raise InvalidCommand unless `row` is [key, value, …] with these `types`, and a valid key and value."""
     if not has_types(row, types):
         raise InvalidCommand("bad_request", malformed_text)
     check_key(row[0])
     check_value(row[1])
+    check_key_version(row[0], log_version)
 
 
 def unpack_list(op: str, packed: bytes) -> list[Any]:

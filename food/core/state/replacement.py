@@ -95,9 +95,9 @@ def check(op: str, args: Sequence[Any], log_version: int) -> None:
 def _check_row(row: Any, log_version: int) -> None:
     malformed = f"invalid {ROWS} request: each item must be [key, value, rank, created, version]"
     if type(row) is list and len(row) == 2:  # compat: 0.11, which knows only keys and values
-        imports.check_row(row, ROW_TYPES[:2], malformed)
+        imports.check_row(row, ROW_TYPES[:2], malformed, log_version)
         return
-    imports.check_row(row, ROW_TYPES, malformed)
+    imports.check_row(row, ROW_TYPES, malformed, log_version)
     key, _, rank, created, version = row
     if not (rank >= 0 and created > 0 and version > 0 and is_uint63(version)):
         text = f"restored key {key!r:.80} needs a rank of at least 0, and a positive creation revision and version"

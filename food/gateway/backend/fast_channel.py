@@ -20,17 +20,17 @@ from food.client.channels import Settings
 from food.client.retry import Request, Requester, parse_reply
 from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
-from food.shared.wire.codec import PACKETS_MAX, REPLY_PACKET_BYTES_MAX
+from food.shared.wire.codec import PACKET_BYTES_MAX, PACKETS_MAX, REPLY_PACKET_BYTES_MAX
 from food.shared.wire.queries import CURRENT_REVISION, SUBSCRIPTION_REPLIES_MAX, WATCH_START, WITHOUT_KEYS
 
 BUSY_S = 0.1  # how long to use ZeroMQ after more than PACKETS_MAX requests overlapped: its batches are then faster
 CONNECT_EVERY_S = 1.0  # while the daemon restarts, nothing listens on the socket
 COMMAND_BYTES_MAX = 16 * 1024
-SMALL_OPS = ("grant", "renew", "revoke", "may", "brief", "short_gets")  # their arguments and replies are always short
+SMALL_OPS = ("grant", "renew", "revoke", "may", "brief", "short_gets")  # their replies are always short
 
 
 def _fits_packet(requester: Requester, request: Request) -> bool:
-    """Return whether both a request and its reply are sure to fit into a packet."""
+    """Return whether a request's reply is sure to fit into a packet. `_send_packet` measures the request itself."""
     if request.kind == "e":
         return request.args == WATCH_START
     if request.kind == "w" and request.op in ("put", "txn"):
@@ -105,8 +105,11 @@ class FastChannel(Channels):
         if not (connection := self._connection or self._connect(now)):
             return False
         credential_frame = credentials.frame(credential)
+        packet = b"%c%b%b" % (len(credential_frame), credential_frame, frame)
+        if len(packet) > PACKET_BYTES_MAX:  # because of long keys. The daemon would read only its beginning
+            return False
         try:
-            connection.send(b"%c%b%b" % (len(credential_frame), credential_frame, frame))
+            connection.send(packet)
         except OSError:  # the socket is full, or closed and its EOF not yet read
             return False
         return True

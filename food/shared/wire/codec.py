@@ -22,7 +22,7 @@ REQUEST_ITEMS_MAX = 1_024  # the longest list of a read-only transaction
 ITEMS_MAX = 16 * 1024  # in a reply: more than the rows of one page
 # A batch joins small requests, or their replies. It ends with the part that takes it to either limit.
 BATCH_PARTS_MAX, BATCH_BYTES = 128, 64 * 1024
-PACKET_BYTES_MAX = 20 * 1024  # on gateway.sock: a 16 KiB value, its key twice, and a credential
+PACKET_BYTES_MAX = 20 * 1024  # on gateway.sock: a 16 KiB value, a key of 1 KiB twice, and a credential
 PACKETS_MAX = 16  # requests in flight on gateway.sock
 REPLY_PACKET_BYTES_MAX = 64 * 1024  # on gateway.sock; only the replies to a subscription exceed PACKET_BYTES_MAX
 PACKER_BYTES_MAX = 64 * 1024  # a Packer keeps its buffer, so it is not used again after a larger frame

@@ -95,7 +95,7 @@ async def test_a_deferred_deletion_that_is_cancelled_never_runs(cluster, way):
 
 @connected
 async def test_the_largest_small_request_fits_and_the_rest_of_a_burst_goes_in_a_batch(cluster, way):
-    key, value = bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)
+    key, value = bytes(1_024), bytes(VALUE_BYTES_MAX)
     revision, *_ = await way.ask("w", "txn", [["revision", "=", 0, key]], [["put", key, value, 0]], [])
     assert (await way.ask("r", "gets", key))[1][0][:2] == [value, revision] and way.sent == 2
     burst = [asyncio.create_task(way.ask("r", "gets", key)) for _ in range(2 * PACKETS_MAX)]
@@ -124,9 +124,12 @@ async def test_the_type_of_a_request_decides_whether_it_takes_the_socket(cluster
 
 
 @connected
-async def test_the_longest_short_gets_fit(cluster, way):
+async def test_a_request_that_long_keys_make_too_large_for_a_packet_takes_the_other_way(cluster, way):
+    key, value = bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)
+    revision = await way.ask("w", "put", key, value)
     keys = [b"%*d" % (BOUND_BYTES_MAX, number) for number in range(SHORT_GETS_MAX)]
-    assert (await way.ask("r", "short_gets", *keys))[1] == [None] * len(keys) and way.sent == 1
+    assert (await way.ask("r", "short_gets", *keys))[1] == [None] * len(keys) and way.sent == 0
+    assert (await way.ask("r", "gets", key))[1][0][:2] == [value, revision] and way.sent == 1
 
 
 @connected

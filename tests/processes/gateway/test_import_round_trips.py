@@ -72,7 +72,7 @@ def test_sample_survives_a_round_trip(tmp_path, name):
 
 def fill(store, dice):
     leases, compacted = [0], 0
-    keys = [dice.randbytes(dice.choice([1, 2, 9, 40, 1_024])) for _ in range(dice.choice([5, 300, 1_000, 1_000]))]
+    keys = [dice.randbytes(dice.choice([1, 2, 9, 40, 8_192])) for _ in range(dice.choice([5, 300, 1_000, 1_000]))]
     for _ in range(dice.randrange(400, 1_500)):
         key, other = sorted(dice.sample(keys, 2))
         match dice.choices(["put", "txn", "del", "range", "grant", "revoke", "compact"], [60, 5, 8, 0.1, 3, 1, 1])[0]:

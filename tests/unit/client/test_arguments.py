@@ -34,7 +34,7 @@ class Sent(BaseException):
 def generated_values(rng):
     """Return values of many types, with numbers and lengths around every limit."""
     numbers = [edge + step for edge in (0, 2, 10**10, 2**63, -(2**63), 2**64) for step in (-1, 0, 1)]
-    texts = ["k" * length for length in (0, 1, 987, 988, 1024, 1025, 1026, 1536 * 1024, 1536 * 1024 + 1)]
+    texts = ["k" * length for length in (0, 1, 8155, 8156, 8192, 8193, 8194, 1536 * 1024, 1536 * 1024 + 1)]
     simple = [
         *(None, True, False, object(), int, Put, Condition, len, 1j, Path("k"), 10**5000),
         *(0.0, 0.5, 1.0, -1.5, 1e300, math.inf, -math.inf, math.nan),
@@ -96,7 +96,7 @@ def is_condition(value):
     return type(value) in (Item, Condition)
 
 
-is_key, is_prefix, is_value = text(1, 1024), text(0, 1024), text(0, 1536 * 1024)
+is_key, is_prefix, is_value = text(1, 8192), text(0, 8192), text(0, 1536 * 1024)
 is_natural, is_int64 = integer(0), integer(-(2**63))
 LEASE = object()  # stands for a started lease of the client under test
 
@@ -114,10 +114,10 @@ RULES = {
     "only_if": (optional(lambda value: is_natural(value) or is_condition(value)), None),
     "when": (list_of(is_condition), ()),
     **dict.fromkeys(("then", "otherwise"), (list_of(lambda value: type(value) in (Put, Delete, Get)), ())),
-    "keys": (list_of(text(0, 1025), (0, 2)), ()),
+    "keys": (list_of(text(0, 8193), (0, 2)), ()),
     "cluster": (is_str, ""),
     **dict.fromkeys(("keep_export.name", "node", "store"), (is_name, "n")),
-    "queue.name": (text(0, 987), "q"),
+    "queue.name": (text(0, 8155), "q"),
     "ttl_s": (seconds(1, 10**10), 5),
     "lease.ttl_s": (optional(seconds(1, 10**10)), 5),
     "timeout_s": (optional(seconds(0)), None),

@@ -45,7 +45,7 @@ def machine():
         (("grant", "app", b"b", b"b", READ), "bad_permission"),
         (("grant", "app", b"b", b"a", READ), "bad_permission"),
         (("grant", "app", b"a", b"b", 3), "bad_permission"),
-        (("grant", "app", b"a" * 1026, b"", READ), None),
+        (("grant", "app", b"a" * 8194, b"", READ), None),
         (("revoke", "app", b"app/", b""), "permission_not_granted"),
         (("load", b"\x01"), None),
     ],
