@@ -12,7 +12,7 @@ from food.core.catch_up import donor, fetcher, in_sync, join_throttle, throttle
 from food.core.raft import iteration_budget, ready, replica_state
 from food.core.requests import bulk_writes, hold, watches
 from food.core.roles import primary
-from food.core.state import historical_reads, leases, machine, recent_changes, transaction
+from food.core.state import historical_reads, lease_clock, machine, recent_changes, transaction
 
 DELAYED_BYTES_MIN = 40  # between the sizes of a put and of a transaction
 
@@ -30,7 +30,8 @@ UNDER_LOAD: Limits = {
     (iteration_budget, "COMMAND_WORK_MAX"): 2,
     (iteration_budget, "LAG_STEP_WORK"): 1,
     (iteration_budget, "LAG_WORK_MAX"): 2,
-    (leases, "EXPIRED_KEYS_MAX"): 1,
+    (lease_clock, "EXPIRED_KEYS_MAX"): 1,
+    (lease_clock, "VISITED_MAX"): 2,
     (watches, "SCAN_BACK_MAX"): 2,
     (watches, "SELECTED_CHANGES_MAX"): 2,
     (watches, "WATCHES_SERVED_MAX"): 1,

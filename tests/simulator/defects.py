@@ -58,7 +58,8 @@ from food.core.roles.transitions import TRANSITIONS, Event, RoleState
 from food.core.roles.two_members import MembershipUpdater
 from food.core.state import kept_results, transaction
 from food.core.state.commands import decode_committed
-from food.core.state.leases import Countdown, LeaseClock
+from food.core.state.lease_clock import Countdown, LeaseClock
+from food.core.state.leases import FrozenRecords
 from food.core.state.machine import Result, Session, State
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Row
@@ -911,9 +912,10 @@ def keys_outlive_their_lease(original: Any, self: State, number: int) -> Any:
     return original(self, number)
 
 
-@defect(State, "pack_records")
-def leases_outside_the_snapshot(original: Any, self: State) -> dict[int, bytes]:
-    return {number: data for number, data in original(self).items() if number > 0}
+@defect(State, "freeze_records")
+def leases_outside_the_snapshot(original: Any, self: State) -> Any:
+    others = original(self).others
+    return FrozenRecords(others, {}, len(others))
 
 
 @defect(LeaseClock, "on_renewal")
@@ -929,7 +931,7 @@ def renewed_after_expiry(original: Any, self: LeaseClock, number: int, requested
 @defect(LeaseClock, "tick")
 def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int, *args: Any) -> Any:
     if self._next_check_ms is None:
-        self._countdowns = {number: Countdown(lease, now_ms) for number, lease in self._leases.items()}
+        self._countdowns = {number: Countdown(now_ms) for number in self._leases}
     return original(self, now_ms, *args)
 
 

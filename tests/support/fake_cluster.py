@@ -17,7 +17,7 @@ import zmq
 from food.core.state import imports
 from food.core.state.commands import InvalidCommand
 from food.core.state.exports import Exports
-from food.core.state.leases import LeaseClock
+from food.core.state.lease_clock import LeaseClock
 from food.core.state.machine import Result, State
 from food.shared.security.encryption_keys import INSECURE, ClientKeys
 from food.shared.wire.codec import InvalidFrame, pack, pack_batch, unpack

@@ -85,7 +85,7 @@ class Fetcher:
                 local.stage(self._receiver.add(chunk))  # validate it, and add it to the next disk write
                 if chunk.final:
                     keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
-                    local.install(self._receiver.snapshot, self._receiver.finish())
+                    local.install(self._receiver.snapshot, self._receiver.finish(local.feed_watchdog))
                     self.on_fetch_reply(now_ms)  # as after fetched entries: end the request, and clear `_receiver`
                     local.outbox.log_change(
                         "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from food.conditions.refusals import Reason
 from food.core.state.commands import EXACT_LIMITS_VERSION, InvalidCommand
-from food.core.state.leases import Lease
+from food.core.state.leases import Lease, LeaseTable
 from food.core.state.rows import (
     Row,
     RowPage,
@@ -30,7 +30,7 @@ SMALL_ROW_BYTES = 1024  # one command's rows up to this size are verified in a s
 class State(Protocol):
     rows: dict[bytes, Row]
     keys: SortedKeys
-    leases: dict[int, Lease]
+    leases: LeaseTable
     applied: int
     log_version: int
     work: int

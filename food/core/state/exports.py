@@ -5,13 +5,16 @@ A client's `snapshot` exports all keys of a range. An export without arguments h
 
 A client begins an export, receives its name, and requests chunk 1, 2, 3 and so on. An empty chunk marks the end. The
 latest chunk is kept, so that a client can retry after a lost reply. An export exists only on the node that began it.
+If the leases do not fit into the first reply, they fill the first chunks.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
-from food.core.state.leases import count_leased_keys
+from food.core.state.leases import PAGE_LEASES, Lease
 from food.core.state.machine import Result, State
 from food.core.state.rows import Row, wire_rows
 
@@ -34,6 +37,10 @@ EXPORT_ABORTED = Result(
     {"text": "the export was aborted, because the node lacks memory for the changes since it began: start it again"},
 )
 NOTHING_YET = Result("busy", {"text": "the export is still searching for the next keys to send: try again"})
+
+
+class LeaseDamaged(Exception):
+    """The lease with this ID does not match its hash."""
 
 
 class ExportThrottle:
@@ -76,6 +83,7 @@ class Export:
         self.view = state.open_view(False, *([] if initial == WHOLE else initial))
         self.idle_since_ms: int | None = None  # None: it was read since the last tick
         self.throttle = ExportThrottle(state.work, now_ms)
+        self._leases: Iterator[tuple[int, Lease]] = iter(state.leases.copy().items() if initial == WHOLE else ())
         self._number = 0
         self._latest_chunk: list[Any] | None = None  # None until the first chunk is read
 
@@ -93,11 +101,19 @@ class Export:
             return EXPORT_ABORTED
         self.idle_since_ms = None
         if number == self._number + 1:
-            chunk_rows = self._next(self.throttle.next_bytes(now_ms))
+            chunk_rows = self.take_leases() or self._next(self.throttle.next_bytes(now_ms))
             if chunk_rows is None:
                 return NOTHING_YET
             self._number, self._latest_chunk = number, chunk_rows
         return EXPORT_EXPIRED if self._latest_chunk is None or number != self._number else Result(0, self._latest_chunk)
+
+    def take_leases(self) -> list[Any]:
+        """Return [ID, TTL] for each of the next leases. Raise LeaseDamaged instead of returning a damaged one."""
+        page = [*islice(self._leases, PAGE_LEASES)]
+        for lease_id, lease in page:
+            if lease.hash(lease_id) != lease.added_hash:
+                raise LeaseDamaged(lease_id)
+        return [[lease_id, lease.ttl_ms] for lease_id, lease in page]
 
     def _next(self, bytes_max: int) -> list[Any] | None:
         """Return the next chunk of about `bytes_max` bytes of rows; an empty list marks the end of the export.
@@ -138,8 +154,8 @@ class Exports:
     def query(self, state: State, args: list[Any]) -> Result:
         """Begin an export, or return one of its chunks.
 
-        [] and [from, to] begin one and return [name, revision, key count]. ["whole"] also returns the leases. [name,
-        number] returns a chunk.
+        [] and [from, to] begin one and return [name, revision, key count]. ["whole"] also returns the leases, or
+        their number if chunks bring them. [name, number] returns a chunk.
         """
         match args:
             case [] | ["whole"]:
@@ -180,10 +196,10 @@ class Exports:
         export = self.running[name] = Export(state, initial_args, self._now_ms)
         _, key_count = export.view.size
         if not initial_args:
-            key_count -= count_leased_keys(state.leases)
+            key_count -= state.leases.count_keys()
         reply = [name, state.revision, key_count]
         if initial_args == WHOLE:
-            reply.append([[lease_id, lease.ttl_ms] for lease_id, lease in state.leases.items()])
+            reply.append(export.take_leases() if len(state.leases) <= PAGE_LEASES else len(state.leases))
         return Result(0, reply)
 
     def on_iteration(self, work: int) -> None:

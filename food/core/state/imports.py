@@ -33,12 +33,14 @@ from food.core.state.commands import (
     CONFINEMENT_VERSION,
     IMPORT_OPS,
     LOG_VERSION,
+    MANY_LEASES_VERSION,
     RAISED_REVISION_MAX,
     RENEWED,
     REPLACE_OPS,
     TTL_MS_MAX,
     TTL_MS_MIN,
     InvalidCommand,
+    NeedsVersion,
     Result,
     check_key,
     check_key_version,
@@ -46,7 +48,7 @@ from food.core.state.commands import (
     has_types,
     refused,
 )
-from food.core.state.leases import LEASES_MAX, Lease
+from food.core.state.leases import FEW_LEASES_MAX, ID_MIN, Lease, LeaseTable
 from food.core.state.rows import HASH_BYTES, Keys, Row, StateBuilder, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import ROOT, SHARED, Table, check_version
@@ -187,7 +189,7 @@ class State(Keys, Protocol):
     log_version: int
     work: int
     leased_bytes: int
-    leases: dict[int, Lease]
+    leases: LeaseTable
     access: AccessControl
     imported: Import
 
@@ -225,7 +227,11 @@ def check(op: str, args: Sequence[Any], log_version: int) -> None:
     """Validate an import command before it enters the log, and raise InvalidCommand if it is refused."""
     if op == BEGIN:
         check_announcement(*args)
-        if users := args[-1]:
+        _, _, leases, *_, users = args
+        if leases > FEW_LEASES_MAX and log_version < MANY_LEASES_VERSION:
+            what = f"an import of {leases} leases, more than {FEW_LEASES_MAX},"
+            raise NeedsVersion(what, MANY_LEASES_VERSION, "too_large")
+        if users:
             check_version(Table(), "load", [users], log_version)
     elif op == ROWS:
         _check_items(args[1], args[2], log_version)
@@ -243,8 +249,6 @@ def check_announcement(name: str, keys: int, leases: int, size: int, revision: i
         raise InvalidCommand(
             "bad_request", f"import refused: its target revision must be between 1 and {RAISED_REVISION_MAX}"
         )
-    if leases > LEASES_MAX:
-        raise InvalidCommand("too_large", f"import refused: it has {leases} leases, but the limit is {LEASES_MAX}")
     if users:  # check the table's size with the longest numbers that it may have at the end
         Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users], LOG_VERSION)
 
@@ -404,18 +408,23 @@ def jump_to(state: State, revision: int) -> int:
 
 
 def _abort(state: State) -> int:
-    """Delete one batch of an aborted import's keys, and return how many remain. At 0, the abort is complete."""
+    """Delete one batch of an aborted import, and return how many items remain. At 0, the abort is complete.
+
+    The items are the keys, and the leases beyond those FEW_LEASES_MAX that the last step deletes.
+    """
     if not state.imported.phase:
         raise _no_import_error()
     keys = [*islice(keys_in(state, b"", None), CHANGED_KEYS_MAX)]
     state.check_written_keys(keys)
     for key in keys:
         state.load_row(key, None)
-    if left := len(state.rows):
+    left = len(state.rows) + max(0, len(state.leases) - FEW_LEASES_MAX)
+    if not state.rows:
+        for number in state.leases.page(ID_MIN, FEW_LEASES_MAX):
+            state.load_lease(number, None)
+    if left:
         state.set_import_progress(state.imported._replace(phase=ABORTING, users=b""))
         return left
-    for number in [*state.leases]:
-        state.load_lease(number, None)
     state.discard_stored_rows_at_next_flush()
     # Otherwise, a cluster that replaces a lost one would serve without keys or users until the next import (M12).
     # An operator repeats an abort whose reply was lost, so a second one must not end the wait either.

@@ -6,8 +6,6 @@ revision is the current one with all later changes undone. There may be millions
 
 from __future__ import annotations
 
-from functools import reduce
-from operator import xor
 from typing import Any, Protocol
 
 from food.core.state import historical_reads
@@ -15,7 +13,7 @@ from food.core.state.access import AccessControl
 from food.core.state.checked_rows import is_event_intact
 from food.core.state.commands import Result
 from food.core.state.historical_reads import check_revision
-from food.core.state.leases import Lease
+from food.core.state.leases import LeaseTable
 from food.core.state.sorted_keys import RowDamaged
 from food.shared.wire import queries
 from food.shared.wire.unpack import is_uint63
@@ -25,7 +23,7 @@ CHANGES_MAX = 5_000  # per part, where each KiB counts as one more, plus the rem
 
 class State(historical_reads.State, Protocol):
     hash: int
-    leases: dict[int, Lease]
+    leases: LeaseTable
     access: AccessControl
 
 
@@ -38,9 +36,7 @@ def query(state: State, args: list[Any]) -> Result:
     """
     match args:
         case []:
-            state.work += len(state.leases)
-            lease_hashes = (lease.hash(lease_id) for lease_id, lease in state.leases.items())
-            keys_hash = reduce(xor, lease_hashes, state.hash ^ state.access.hash ^ state.imported.hash)
+            keys_hash = state.hash ^ state.leases.hash ^ state.access.hash ^ state.imported.hash
             reply: queries.Hash = state.revision, keys_hash, state.compacted
             return Result(0, reply)
         case [after, to] if is_uint63(after) and is_uint63(to):

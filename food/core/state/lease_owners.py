@@ -10,12 +10,12 @@ that boot. A lease gets an owner only when it is granted, so one that loses its 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
 from food.core.state.commands import RENEWED
-from food.core.state.leases import NO_OWNER, Lease, Owner
+from food.core.state.leases import NO_OWNER, LeaseTable, Owner
 from food.core.state.rows import Row
 
 
@@ -23,10 +23,13 @@ class State(Protocol):
     """The parts of the state machine that this module uses."""
 
     rows: dict[bytes, Row]
-    leases: dict[int, Lease]
+    leases: LeaseTable
 
     def set_lease_owner(self, lease_id: int, owner: Owner) -> None:
         """Change a lease's owner, the state's hash and the lease's storage record."""
+
+    def verify_leases(self, lease_ids: Iterable[int]) -> None:
+        """Record it if one of these leases is damaged, or hidden by a flipped bit in its ID."""
 
 
 def after_renewal(owner: Owner, boot: bytes) -> Owner:
@@ -57,5 +60,8 @@ def on_executed(state: State, op: str, args: Sequence[Any], boot: bytes) -> None
     elif op == "txn":
         for name in named_leases(args[1:]):
             lease_id = name if isinstance(name, int) else row.lease if (row := state.rows.get(name)) else 0
-            if (lease := state.leases.get(lease_id)) and lease.owner.boot != boot:
+            lease = state.leases.get(lease_id)
+            if lease is None:
+                state.verify_leases([lease_id])
+            elif lease.owner.boot != boot:
                 state.set_lease_owner(lease_id, NO_OWNER)

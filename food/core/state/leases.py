@@ -1,39 +1,39 @@
 """Leases: keys that are deleted when their holder stops renewing.
 
-A lease, its TTL and its keys are part of the replicated state. The remaining time is not: only the primary tracks it,
-and expires a lease by appending a `revoke` to the log. So clocks decide when a lease expires, but cannot make replicas
-differ.
-
-- A new primary resets every lease to its full TTL, because it does not know which renewals its predecessor confirmed.
-- A primary confirms a renewal like a linearizable read, so a deposed primary confirms none.
-- Once the primary has appended a lease's revoke to the log, the lease cannot be renewed.
+A lease, its TTL and its keys are part of the replicated state. The remaining time is not: see lease_clock.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgpack
+from sortedcontainers import SortedList
 
-from food.core.state.rows import HASH_BYTES
-from food.core.state.sorted_keys import check_keys
-from food.shared.wire import queries
+from food.conditions.refusals import Reason
+from food.core.state.commands import Result
+from food.core.state.rows import HASH_BYTES, Records
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
-LEASES_MAX = 16_000  # all of them must fit in one reply
-EXPIRY_OF = attrgetter("expires_ms")
-EXPIRY_CHECK_MS = 100  # how often the primary checks for expired leases
-LEASES_PER_MS = 100  # each check scans all leases, so it runs less often above 10,000 leases
-# One check expires leases with about this many keys in total, because every node deletes them in one loop iteration.
-# Each lease counts as LEASE_COST_KEYS keys in addition to its own.
-EXPIRED_KEYS_MAX, LEASE_COST_KEYS = 10_000, 10
+ID_MIN = -(2**63)
+FEW_LEASES_MAX = 16_000  # the limit before MANY_LEASES_VERSION
+PAGE_LEASES = FEW_LEASES_MAX  # in one reply. The previous release expects all leases in one
+TOO_MANY_TO_LIST = Result(
+    "too_large",
+    {
+        "text": f"there are more than {PAGE_LEASES} leases, too many for one reply: upgrade the client to food 0.12.0,"
+        " or list them in pages",
+        "reason": Reason.READ_SIZE,
+    },
+)
 
 
 class Owner(NamedTuple):
@@ -48,6 +48,8 @@ NO_OWNER = Owner()
 
 @dataclass(slots=True)
 class Lease:
+    """A lease. Only `keys` changes in place, so a shallow copy of the table preserves all that is stored."""
+
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
     owner: Owner = NO_OWNER
@@ -60,8 +62,57 @@ class Lease:
         return int.from_bytes(digest, "big")
 
 
-def count_leased_keys(leases: Mapping[int, Lease]) -> int:
-    return sum(len(lease.keys) for lease in leases.values())
+class LeaseTable(dict[int, Lease]):
+    """The leases by ID. Change it only with `store` and `remove`.
+
+    Only the quota limits its size, so work on all leases proceeds in pages, in the order of their IDs.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.hash = 0  # the XOR of what the state hash got for each lease
+        self.changed_ids: set[int] | None = None  # the added and removed ones, while a `LeaseClock` collects them
+        self._sorted_ids = SortedList()
+
+    def store(self, lease_id: int, lease: Lease) -> None:
+        """Add a lease, or replace it by a changed copy."""
+        if former := self.get(lease_id):
+            self.hash ^= former.added_hash
+        else:
+            self._sorted_ids.add(lease_id)
+            self._record_change(lease_id)
+        lease.added_hash = lease.hash(lease_id)
+        self.hash ^= lease.added_hash
+        self[lease_id + 0] = lease  # a new object, so that one flipped bit cannot damage both copies of the ID
+
+    def remove(self, lease_id: int) -> Lease:
+        lease = self.pop(lease_id)
+        self.hash ^= lease.added_hash
+        self._sorted_ids.discard(lease_id)
+        self._record_change(lease_id)
+        return lease
+
+    def _record_change(self, lease_id: int) -> None:
+        if self.changed_ids is not None:
+            self.changed_ids.add(lease_id)
+
+    def page(self, first_id: int, count: int = 0) -> list[int]:
+        """Return the lowest IDs from `first_id` on: `count` of them, or by default as many as fit into a reply."""
+        return [*islice(self._sorted_ids.irange(first_id), count or PAGE_LEASES)]
+
+    def is_intact(self, lease_id: int) -> bool:
+        """Return whether a lease is undamaged, or really absent and not hidden by a flipped bit in its ID."""
+        if lease := self.get(lease_id):
+            return lease.hash(lease_id) == lease.added_hash
+        return lease_id not in self._sorted_ids
+
+    def count_keys(self) -> int:
+        return sum(map(len, map(attrgetter("keys"), self.values())))
+
+    def freeze_records(self, others: Records) -> FrozenRecords:
+        """Return the current records of the leases, together with `others`."""
+        sharing_count = sum(-lease_id in self for lease_id in self._sorted_ids.irange(None, 0))
+        return FrozenRecords(others, self.copy(), len(others) + len(self) - sharing_count)
 
 
 def record_of(lease_id: int) -> int:
@@ -110,113 +161,16 @@ def _parse_lease(lease_id: int, fields: Any) -> Lease:
     return lease
 
 
-@dataclass(slots=True)
-class Countdown:
-    """A lease's expiry time on this primary's clock."""
+class FrozenRecords(NamedTuple):
+    """The records of a state at one moment. The leases are packed only when they are read."""
 
-    lease: Lease
-    expires_ms: int
-    revoked: bool = False  # a revoke is in the log
+    others: Records
+    leases: dict[int, Lease]
+    size: int  # the number of records
 
-
-class LeaseClock:
-    """The primary's tracker of lease expiry times, valid for one epoch."""
-
-    def __init__(self, leases: Mapping[int, Lease]):
-        """Track `leases`, which must be the state's live mapping and not a copy."""
-        self._leases = leases
-        self._countdowns: dict[int, Countdown] = {}  # by lease ID
-        self._next_check_ms: int | None = None  # when to check for expired leases next
-        self._first_expiry_ms: int | None = None  # earliest expiry at the last check; renewals only delay it
-
-    def _countdown(self, lease_id: int, lease: Lease, now_ms: int) -> Countdown:
-        """Return a lease's expiry timer, or a new one with the full TTL if the lease is new or its ID was reused."""
-        countdown = self._countdowns.get(lease_id)
-        return countdown if countdown and countdown.lease is lease else Countdown(lease, now_ms + lease.ttl_ms)
-
-    def tick(
-        self, now_ms: int, granting: Container[int] = (), ends_early: Callable[[int, Lease], bool] | None = None
-    ) -> list[int]:
-        """Return the IDs of newly expired leases. The caller must append their revokes to the log.
-
-        `granting` has the lease IDs whose grant is in the log but not yet applied. They are skipped, because the client
-        may have revoked the expired lease itself and be granting a new one with the same ID. Our revoke would come
-        after both, and end the new lease.
-
-        A lease for which `ends_early` returns true counts as expired.
-        """
-        if self._next_check_ms is not None and now_ms < self._next_check_ms:
-            return []
-        # Each check scans all leases, so check less often if there are many.
-        self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
-        # Start a countdown for each new lease, and drop those of the leases that are gone.
-        self._countdowns = {
-            lease_id: self._countdown(lease_id, lease, now_ms) for lease_id, lease in self._leases.items()
-        }
-        expired: list[int] = []
-        expired_keys = 0
-        for lease_id, countdown in self._countdowns.items():
-            lease = countdown.lease
-            is_due = countdown.expires_ms <= now_ms or (ends_early and ends_early(lease_id, lease))
-            if not is_due or countdown.revoked or lease_id in granting:
-                continue
-            # Deleting too many keys at once would stall every node, so further leases wait for the next check.
-            if expired_keys < EXPIRED_KEYS_MAX:
-                countdown.revoked = True
-                expired.append(lease_id)
-                expired_keys += LEASE_COST_KEYS + len(lease.keys)
-        self._first_expiry_ms = min(map(EXPIRY_OF, self._countdowns.values()), default=None)
-        return expired
-
-    def has_time_left(self, lease_id: int, now_ms: int) -> bool:
-        return self._countdowns[lease_id].expires_ms > now_ms
-
-    def restart(self) -> None:
-        """Give every lease its full TTL again, counted from the next check. No revoke of ours may be in flight."""
-        self._countdowns, self._first_expiry_ms = {}, None
-
-    def needs_tick(self, now_ms: int) -> bool:
-        """Return whether an expiry check is needed: a lease may have expired, or a new lease has no timer yet."""
-        has_expired = self._first_expiry_ms is not None and self._first_expiry_ms <= now_ms
-        return has_expired or len(self._leases) > len(self._countdowns)
-
-    def on_renewal(self, lease_id: int, now_ms: int) -> None:
-        """Reset a lease to its full TTL when a renewal request arrives.
-
-        The TTL counts from now and not from the reply, so the lease cannot expire while the renewal awaits
-        confirmation. ITERATION_MS_MAX is added because the client may have sent the request after `now_ms` was
-        sampled.
-        """
-        if lease := self._leases.get(lease_id):
-            countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
-            countdown.expires_ms = now_ms + ITERATION_MS_MAX + lease.ttl_ms
-
-    def renewed(self, lease_id: int, requested_ms: int, now_ms: int) -> int:
-        """Return the TTL in ms to confirm for a renewal that arrived at `requested_ms`, or 0 if the lease has expired.
-
-        The TTL counts from the request. After a pause of this process, it may be over although the lease is not
-        revoked yet.
-        """
-        lease = self._leases.get(lease_id)
-        countdown = lease and self._countdown(lease_id, lease, requested_ms)
-        return countdown.lease.ttl_ms if countdown and not countdown.revoked and countdown.expires_ms > now_ms else 0
-
-    def ids_by_expiry(self, now_ms: int) -> list[int]:
-        """Return the lease IDs, sorted by earliest expiry."""
-        return sorted(
-            self._leases, key=lambda lease_id: self._countdown(lease_id, self._leases[lease_id], now_ms).expires_ms
-        )
-
-    def describe(self, lease_id: int, requested_ms: int, now_ms: int, with_keys: bool = True) -> queries.Lease | None:
-        """Return a lease's remaining time, TTL and keys, or None if it has expired or does not exist.
-
-        Raise RowDamaged instead of returning a damaged key.
-        """
-        ttl_ms = self.renewed(lease_id, requested_ms, now_ms)
-        if not ttl_ms:
-            return None
-        lease = self._leases[lease_id]
-        remaining_ms = min(ttl_ms, self._countdown(lease_id, lease, requested_ms).expires_ms - requested_ms)
-        keys = sorted(lease.keys) if with_keys else []
-        check_keys(keys)
-        return remaining_ms, ttl_ms, keys
+    def items(self) -> Iterator[tuple[int, bytes]]:
+        yield from self.others.items()
+        for lease_id in self.leases:
+            if lease_id < 0 or -lease_id not in self.leases:  # n and -n share a record
+                number = record_of(lease_id)
+                yield number, pack_record(self.leases, number) or b""  # the receiver refuses what a damaged ID leaves

@@ -37,7 +37,6 @@ from food.conditions.refusals import Reason
 from food.core.state import imports
 from food.core.state.commands import ORDERED_REPLACEMENT_VERSION, REPLACE_OPS, InvalidCommand, NeedsVersion, refused
 from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement, State
-from food.core.state.leases import count_leased_keys
 from food.core.state.rows import Row, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX
 from food.shared.wire.queries import ReplacementStatus
@@ -53,7 +52,7 @@ ROW_TYPES = [bytes, bytes, int, int, int]  # key, value, rank, created and versi
 def replaceable(state: State) -> tuple[int, int]:
     """Return the number of keys without a lease, and the size of those keys and their values."""
     state.work += len(state.leases) // 4
-    return len(state.rows) - count_leased_keys(state.leases), state.bytes - state.leased_bytes
+    return len(state.rows) - state.leases.count_keys(), state.bytes - state.leased_bytes
 
 
 def status(state: State) -> ReplacementStatus:

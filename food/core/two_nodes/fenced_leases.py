@@ -8,13 +8,15 @@ food/core/state/lease_owners.py records which boot of a machine owns a lease, an
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
 from food.core.state import lease_owners
 from food.core.state.commands import LEASE_OWNERS_VERSION
+from food.core.state.lease_clock import VISITED_MAX
 from food.core.state.leases import Lease, Owner
 from food.core.state.sorted_keys import has_flipped_bit
 from food.core.two_nodes.pair import Pair, PairObserver
@@ -57,6 +59,8 @@ class FencedLeases:
         # A key's lease is known only when the entry is applied, because an earlier unapplied entry may change it.
         self._pending_uses: dict[int | bytes, int] = {}
         self._pending_renewals: dict[tuple[int, Owner], int] = {}  # by lease and resulting owner: the entry's index
+        self._fenced: FencedBoot | None = None
+        self._candidates: deque[int] = deque()  # the IDs of the leases that `_fenced` may own
 
     def accepted_boot(self, boot: bytes) -> bytes:
         """Return a request's boot token if it counts, or else b"".
@@ -91,6 +95,23 @@ class FencedLeases:
         commit = self._local.commit
         self._pending_uses = {name: index for name, index in self._pending_uses.items() if index > commit}
         self._pending_renewals = {key: index for key, index in self._pending_renewals.items() if index > commit}
+
+    def ending_early(self, fenced: FencedBoot) -> Iterator[int]:
+        """Examine the next leases in turn, and yield those that may end now.
+
+        A lease that is granted after the fencing needs no turn: its owner cannot renew it any more (K5).
+        """
+        leases = self._local.state.leases
+        if fenced is not self._fenced:
+            self._fenced = fenced
+            self._candidates = deque(leases)
+        for _ in range(min(len(self._candidates), VISITED_MAX)):
+            lease_id = self._candidates.popleft()
+            lease = leases.get(lease_id)
+            if lease and lease.owner.boot == fenced.boot:
+                self._candidates.append(lease_id)
+                if self.may_end(fenced, lease_id, lease):
+                    yield lease_id
 
     def may_end(self, fenced: FencedBoot, lease_id: int, lease: Lease) -> bool:
         """Return whether a lease may end now, because only clients of the boot `fenced` can hold it (K8)."""

@@ -194,7 +194,7 @@ class Rewrite(Store):
         for row in stored.values():
             self._copied.hash ^= row.hash
         try:
-            State().restore(self._applied, metadata, self._copied)
+            State().restore(self._applied, metadata, self._copied, feed_watchdog=self._db.feed_watchdog)
         except ValueError:
             self._local.scrubber.report(cause="the checksum over all keys, leases and users does not match")
             lost = tuple(sorted(self._damaged_rows.keys() - stored.keys()))

@@ -53,7 +53,7 @@ from food.core.state import growth
 from food.core.state.commands import (
     LOG_VERSION,
 )
-from food.core.state.machine import IMPORT, Changes, State
+from food.core.state.machine import FEED_WATCHDOG_EVERY_LEASES, IMPORT, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
@@ -412,8 +412,11 @@ class Store:
         for number, data, stored_sum in self._db.execute("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored_sum, _record_name(number))
             builder.records[number] = data
+            if len(builder.records) % FEED_WATCHDOG_EVERY_LEASES == 0:
+                self._db.feed_watchdog()
         applied, revision, state_hash, *version_2_fields = self._get_meta("state")
-        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *version_2_fields), builder)
+        metadata = StateMetadata(revision, int(state_hash, 16), *version_2_fields)
+        state.restore(applied, metadata, builder, feed_watchdog=self._db.feed_watchdog)
 
     def load_state(self, feed_watchdog: Callable[[], None]) -> State:
         """Load the state from the snapshot that a save has just installed. Raises StoreBroken or StoreCorrupt."""

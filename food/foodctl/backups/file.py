@@ -38,6 +38,7 @@ KINDS = KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES, "food backup 3", KIND
 USERS_BYTES_MAX = 1024 * 1024  # twice the servers' limit
 FIRST_LINE_BYTES_MAX = 1_000 + 6 * KEY_BYTES_MAX  # the rest is for a prefix
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
+LINE_LEASES = 16_000
 READ_BYTES = 64 * 1024
 LINE = b'{"key": "%b", "value": "%b", "revision": %d, "created": %d, "version": %d}\n'
 PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not escape
@@ -100,7 +101,10 @@ class Writer:
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
         self._write(_line({"kind": KIND, **header._asdict()}))
         self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
-        self._write(_line({"leases": sorted(leases)}))
+        leases = sorted(leases)
+        for start in range(0, len(leases) or 1, LINE_LEASES):
+            end = start + LINE_LEASES
+            self._write(_line({"leases": leases[start:end]} | ({"more": True} if end < len(leases) else {})))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
         """Write (key, value, revision, created, version, lease) rows to the backup, one JSON object per line.
@@ -211,8 +215,10 @@ class Reader:
         kind, self.header = self._parse_header(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
         self.users = NO_USERS if kind == KIND_WITHOUT_USERS else self._users(self._next())
-        has_leases = kind not in (KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES)
-        self.leases = self._leases(self._next()) if has_leases else {}  # each one's TTL in ms, by ID
+        self.leases: dict[int, int] = {}  # each one's TTL in ms, by ID
+        has_more_leases = kind not in (KIND_WITHOUT_USERS, KIND_WITHOUT_LEASES)
+        while has_more_leases:
+            has_more_leases = self._add_leases(self._next())
 
     @property
     def digest(self) -> str:
@@ -255,11 +261,14 @@ class Reader:
             keys.append(saved)
         return keys
 
-    def _leases(self, line: bytes) -> dict[int, int]:
+    def _add_leases(self, line: bytes) -> bool:
+        """Add the leases of one line, and return whether another such line follows."""
         with suppress(ValueError, LookupError, TypeError, RecursionError):
-            leases = dict(json.loads(line)["leases"])
+            fields = json.loads(line)
+            leases = dict(fields["leases"])
             if {*map(type, chain(leases, leases.values()))} <= {int}:
-                return leases
+                self.leases |= leases
+                return "more" in fields
         raise self._damaged(f"line {self._number:,} should hold the backup's leases, but is malformed")
 
     def _users(self, line: bytes) -> Users:

@@ -15,13 +15,14 @@ from food.conditions.catalog import Code
 from food.shared.limits import Limit
 
 PORT = 23_791
-LEASES_MAX = 10
+LEASES_MAX, QUOTA_MIB = 10, 100
 
 
 @pytest.fixture
 def node(tmp_path):
     with closing(RealNode(tmp_path)) as made:
-        made.set_daemon_constants({"food.daemon.clients.limits.LEASES_MAX": LEASES_MAX})
+        made.set_daemon_constants({"food.daemon.clients.limits.LEASE_BYTES": QUOTA_MIB * 2**20 // LEASES_MAX})
+        made.environment["OCF_RESKEY_quota_mib"] = str(QUOTA_MIB)
         made.environment["OCF_RESKEY_etcd_port"] = str(PORT)
         made.up()
         yield made

@@ -155,6 +155,8 @@ LEASE_EVENTS = {
     "expiry": lambda node: node.wait(4_000),
     "revoke": write("revoke", LEASE),
     "second grant": write("grant", LEASE, 30_000),
+    "put": write("txn", [], [["put", b"key", b"", LEASE]], []),
+    "put that does not run": write("txn", [], [], [["put", b"key", b"", LEASE]]),
 }
 
 
@@ -191,6 +193,9 @@ def test_a_damaged_lease_does_not_get_into_a_backup(field):
 def test_a_lease_that_its_damaged_id_hides_from_lookups_does_not_end_the_process():
     """The process may restart only after it has verified its disk (D4)."""
     node = SavingNode([("grant", LEASE, 60_000)])
-    saved_index = node.disk.applied
     LEASE_FIELDS["ID"](node.state, 0)
-    assert is_contained(node, saved_index)
+    node.write("put", b"other", b"")
+    node.wait(2 * FLUSH_MS)
+    assert [*node.disk.state().leases] == [LEASE]
+    node.local.scrubber.step()
+    assert is_contained(node, node.disk.applied)

@@ -6,11 +6,10 @@ import msgpack
 import pytest
 from support.commands import Machine, copy_of
 
-from food.core.state import leases as leases_module
-from food.core.state import machine as state_machine
-from food.core.state import transaction
+from food.core.state import lease_clock, transaction
 from food.core.state.commands import InvalidCommand
-from food.core.state.leases import EXPIRY_CHECK_MS, ITERATION_MS_MAX, LEASES_PER_MS, Lease, LeaseClock
+from food.core.state.lease_clock import EXPIRY_CHECK_MS, LeaseClock
+from food.core.state.leases import ITERATION_MS_MAX, Lease, LeaseTable
 from food.core.state.machine import State
 from food.core.state.rows import StateBuilder
 
@@ -56,13 +55,11 @@ def test_lease_id_and_ttl_must_be_in_range(machine: Machine, args: tuple[int, in
         machine("grant", *args)
 
 
-def test_the_number_of_leases_and_of_their_keys_is_bounded(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_keys_of_a_lease_are_bounded(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     assert machine("grant", 7, TTL_MS).status == "lease_exists"
     monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", 2)
     assert machine("txn", [], [["put", b"c", b"", 7]], []).status == "too_large"
     assert machine("txn", [], [["put", b"a", b"again", 7]], []).status == 0, "it has this key already"
-    monkeypatch.setattr(state_machine, "LEASES_MAX", 1)
-    assert machine("grant", 8, TTL_MS).status == "too_large"
 
 
 def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> None:
@@ -93,10 +90,11 @@ def test_lease_expires_after_its_ttl_and_only_once(clock: LeaseClock) -> None:
 
 
 def test_clock_needs_a_tick_only_for_new_or_expired_leases() -> None:
-    leases: dict[int, Lease] = {}
+    leases = LeaseTable()
     clock = LeaseClock(leases)
     assert not clock.needs_tick(0)
-    leases[7], leases[8] = Lease(TTL_MS), Lease(2 * TTL_MS)
+    leases.store(7, Lease(TTL_MS))
+    leases.store(8, Lease(2 * TTL_MS))
     assert clock.needs_tick(0)
     assert clock.tick(0) == [] and not clock.needs_tick(TTL_MS - 1)
     assert clock.needs_tick(TTL_MS)
@@ -161,13 +159,7 @@ def test_few_leases_expire_per_iteration_if_they_have_many_keys(
 ) -> None:
     for number in (8, 9):
         machine("grant", number, TTL_MS)
-    monkeypatch.setattr(leases_module, "EXPIRED_KEYS_MAX", 20)
+    monkeypatch.setattr(lease_clock, "EXPIRED_KEYS_MAX", 20)
     clock = LeaseClock(machine.state.leases)
     clock.tick(0)
     assert [clock.tick(TTL_MS), clock.tick(TTL_MS + EXPIRY_CHECK_MS)] == [[7, 8], [9]]
-
-
-def test_expiry_checks_are_less_frequent_with_many_leases() -> None:
-    clock = LeaseClock({number: Lease(1_000) for number in range(1, 300 * LEASES_PER_MS + 1)})
-    clock.tick(0)
-    assert clock.tick(1_000) and not clock.tick(1_299) and clock.tick(1_300)

@@ -38,6 +38,13 @@ def test_leases_and_all_fields_of_the_keys_are_read(lease, blank_line):
     assert reader.leases == (LEASES if lease else {})
 
 
+def test_many_leases_take_several_lines(monkeypatch):
+    monkeypatch.setattr(backup_file, "LINE_LEASES", 1)
+    data = saved(lease=5)
+    assert data.count(b'{"leases"') == 2 and restored(data) == ROWS
+    assert backup_file.Reader(io.BytesIO(data), "F").leases == LEASES
+
+
 @pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
 @pytest.mark.parametrize("form", FORMS)
 def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
