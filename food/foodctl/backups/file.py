@@ -101,7 +101,7 @@ class Writer:
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
         self._write(_line({"kind": KIND, **header._asdict()}))
         self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
-        leases = sorted(leases)
+        leases = sorted(map(tuple, leases))
         for start in range(0, len(leases) or 1, LINE_LEASES):
             end = start + LINE_LEASES
             self._write(_line({"leases": leases[start:end]} | ({"more": True} if end < len(leases) else {})))

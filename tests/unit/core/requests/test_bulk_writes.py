@@ -21,7 +21,7 @@ from food.core.raft.messages import Ack, Append
 from food.core.requests import bulk_writes
 from food.core.requests.bulk_writes import expected_work
 from food.core.roles import primary
-from food.core.state import leases
+from food.core.state import lease_clock
 from food.core.state.callers import ROOT
 from food.core.state.commands import LOG_VERSION
 
@@ -31,7 +31,7 @@ KEYS = 20  # of one bulk command, which alone exceeds the limits below
 @pytest.fixture
 def sim() -> Iterator[ScriptedSimulation]:
     limits = {(iteration_budget, "COMMAND_WORK_MAX"): 5, (iteration_budget, "LAG_STEP_WORK"): 1}
-    with bounded(limits | {(bulk_writes, "UNAPPLIED_WORK_MAX"): 10, (leases, "EXPIRED_KEYS_MAX"): 10}):
+    with bounded(limits | {(bulk_writes, "UNAPPLIED_WORK_MAX"): 10, (lease_clock, "EXPIRED_KEYS_MAX"): 10}):
         yield bootstrapped(3)
 
 
