@@ -32,7 +32,7 @@ UNDER_LOAD: Limits = {
     (iteration_budget, "LAG_WORK_MAX"): 2,
     (lease_clock, "EXPIRED_KEYS_MAX"): 1,
     (lease_clock, "VISITED_MAX"): 2,
-    (watches, "SCAN_BACK_MAX"): 2,
+    (watches, "SEARCH_WORK_MAX"): 2,
     (watches, "SELECTED_CHANGES_MAX"): 2,
     (watches, "WATCHES_SERVED_MAX"): 1,
     (watches, "EVENTS_BYTES_MAX"): 100,

@@ -959,6 +959,11 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
     return original(self, revision + 1)
 
 
+@defect(RecentChanges, "select")
+def a_resumed_watch_misses_the_first_change(original: Any, self: RecentChanges, after: int, *args: Any) -> Any:
+    return original(self, after + 1, *args)
+
+
 @defect(Watches, "_notify")
 def events_delivered_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """Resend events that the client already has, when the node was behind that client."""

@@ -37,7 +37,7 @@ SMALL = {
     (state, "SESSIONS_MAX"): 4,
     (state, "SESSION_RESULTS_MAX"): 3,
     (watches, "EVENTS_BYTES_MAX"): 200,
-    (watches, "SCAN_BACK_MAX"): 4,
+    (watches, "SEARCH_WORK_MAX"): 4,
     (watches, "SELECTED_CHANGES_MAX"): 4,
     (watches, "WATCHES_SERVED_MAX"): 2,
     (memory_scrubber, "URGENT_STEP_BYTES"): 1_500,

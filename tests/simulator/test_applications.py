@@ -290,7 +290,7 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (replaced_primary_renews_nothing, "renewed_without_a_round"),
     (expired_lease_is_not_renewed, "renewed_after_expiry"),
     (snapshot_carries_leases, "leases_outside_the_snapshot"),
-    (watch_resumes_at_another_node, "a_watch_misses_the_first_change"),
+    (watch_resumes_at_another_node, "a_resumed_watch_misses_the_first_change"),
     (watch_resumes_at_another_node, "events_in_the_order_of_keys"),
     (waiting_watch_gets_its_event_once, "a_watch_misses_the_first_change"),
     (node_behind_its_client, "events_delivered_twice"),

@@ -37,7 +37,7 @@ DENSE = LARGE | {
     (SizeBounds, "kept_entries"): 300,
     (replica_state, "COMPACT_ENTRIES_MAX"): 400,
     (watches, "EVENTS_BYTES_MAX"): 5_000,
-    (watches, "SCAN_BACK_MAX"): 1_000,
+    (watches, "SEARCH_WORK_MAX"): 1_000,
 }
 
 

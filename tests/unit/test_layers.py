@@ -75,6 +75,7 @@ MAY_START = {
 # Nothing here reads a clock, opens a file or a socket, starts a thread or draws a random number.
 CORE_MAY_IMPORT = {
     "__future__",
+    "array",
     "binascii",
     "bisect",
     "collections",

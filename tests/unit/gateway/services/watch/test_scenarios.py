@@ -41,7 +41,7 @@ MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synce
 SMALL = {
     (core_watches, "EVENTS_BYTES_MAX"): 200,
     (core_watches, "REPLY_BYTES_MAX"): 1_500,
-    (core_watches, "SCAN_BACK_MAX"): 20,
+    (core_watches, "SEARCH_WORK_MAX"): 20,
     (core_watches, "SUBSCRIPTION_REPLIES_MAX"): 8,
     (history_files, "FILE_BYTES"): 1_000,
     (watch_stream, "QUEUE_BYTES_MAX"): 1_000,

@@ -356,6 +356,56 @@ async def test_a_watch_that_catches_up_waits_for_a_slow_client(on: Watches, stat
     assert await events(stream, len(changes)) == changes
 
 
+# --- The cost of catching up ---
+
+
+@running
+async def test_lagging_watches_fetch_only_their_own_keys(on, state):
+    """Each has missed more than one reply holds, and other keys lie between theirs."""
+    missed = [(key, bytes([number]) * 100_000) for number in range(5) for key in (b"a", b"z")]
+    for change in missed:
+        await state.write("put", *change)
+        await state.write("put", b"m", b"")
+    fetched, query = [], state.watch
+
+    async def recording(*args, timeout_s):
+        revision, changes = await query(*args, timeout_s=timeout_s)
+        fetched.extend(row[0] for row, _ in changes)
+        return revision, changes
+
+    state.watch, client = recording, Client(on)
+    for key in (b"a", b"z"):
+        create = SCHEMAS["WatchCreateRequest"].defaults | {"key": key, "start_revision": 1}
+        client._requests.put_nowait({"create_request": create})
+    assert sorted(await events(client.stream, len(missed))) == sorted(missed)
+    assert sorted(fetched) == sorted(key for key, _ in missed)
+
+
+@running
+async def test_a_watch_reaches_a_feed_that_moves_on_during_each_query(on, state):
+    client, missed, queries = Client(on), on.history.missed, []
+    await client.create(key=b"busy")
+    await state.write("put", b"busy", b"")
+    await events(client.stream, 1)
+
+    async def overtaken(keys, after, prev_kv):
+        found = await missed(keys, after, prev_kv)
+        queries.append(keys[0])
+        revision = await state.write("put", b"changed", b"meanwhile")
+        await until(lambda: on.feed.after == revision)
+        return found
+
+    on.history.missed = overtaken
+    (stream,) = on.feed.streams
+    await client.create(key=b"changed", start_revision=1)
+    assert await events(client.stream, 1) == [(b"changed", b"meanwhile")]
+    await until(lambda: not stream.catching_up)
+    on.feed._catch_up = None  # no further query may be needed
+    await client.create(key=b"quiet", start_revision=1)
+    await until(lambda: all(watcher.following for watcher in stream.watchers.values()))
+    assert queries == [b"changed", b"quiet"]
+
+
 # --- Large revisions ---
 
 
