@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import json
 import os
@@ -64,24 +63,11 @@ def probed(module: str, setup: str = "pass") -> list[str]:
 
 def run(module: str) -> None:
     gc.disable()
-    _break_transport_cycles()
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(_address(os.getpid()))
     listener.listen()
     threading.Thread(target=_serve, args=(listener,), daemon=True).start()
     runpy.run_module(module, run_name="__main__")
-
-
-def _break_transport_cycles() -> None:
-    """Exempt the one cycle that is Python's own: a closed socket transport refers to itself, but holds no data."""
-    transport_class = asyncio.selector_events._SelectorSocketTransport
-    connection_lost = transport_class._call_connection_lost
-
-    def connection_lost_without_cycle(transport, error):
-        connection_lost(transport, error)
-        transport._read_ready_cb = None
-
-    transport_class._call_connection_lost = connection_lost_without_cycle
 
 
 def _address(pid: int) -> str:
