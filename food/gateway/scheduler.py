@@ -6,6 +6,9 @@ bounds their memory and their backlog at the daemon. A lane holds the small or t
 
 Work that must wait is served round robin, first by lane and then by connection. So a burst delays only calls of its own
 kind much. A call that is canceled or refused while it waits was not executed.
+
+Lease renewals have a scheduler, and so a time slice, of their own. A lease would otherwise expire while its renewal
+waits behind other work, such as the watches that catch up after a failover.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from contextvars import Context, ContextVar
+from functools import cached_property
 from itertools import islice
 from time import monotonic
 from typing import TypeVar
@@ -22,11 +26,12 @@ from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.deadlines import LATE_AT, cancellation_code
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
-from food.gateway.proto.methods import BIDIRECTIONAL, WAITING
+from food.gateway.proto.methods import BIDIRECTIONAL, KEEP_ALIVE, WAITING
 
 SLICE_S = 0.05
 WAKE_MAX = 32  # waiters of one lane that may try to go on in one iteration
 SMALL_REQUEST_BYTES_MAX = 512
+TAKEN_REQUEST_BYTES_MAX = 64  # for `take_arrived_requests`, which decodes without waiting for time
 WEIGHT_MAX = 2_048  # of one lane's running calls; an operation on one key weighs 1
 LISTING_WEIGHT = 32  # of an operation that may read or change many keys, leases or users
 FAST_CALLS_MAX = 2_048  # running on the fast path, which has no lanes
@@ -38,7 +43,7 @@ WAIT_S_MAX = 7.0  # then a call is refused, unless it is of a kind that waits ou
 WAITER_BYTES = 4_096  # the memory of a waiting call, besides its request
 
 KEY_METHODS = "KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"
-LIGHT_METHODS = "Lease/LeaseKeepAlive", "Auth/Authenticate"  # logins have their own limit
+LIGHT_METHODS = KEEP_ALIVE, "Auth/Authenticate"  # logins have their own limit
 
 Decoded = TypeVar("Decoded", Message, list[Message])
 
@@ -112,6 +117,10 @@ class Scheduler:
         self._slice_ends_at = 0.0
         self._is_round_due = False  # `_next_round` runs in the loop's next iteration
         self._poll: asyncio.TimerHandle | None = None
+
+    @cached_property
+    def for_renewals(self) -> Scheduler:
+        return Scheduler(self.request_buffers)
 
     @property
     def heaviest_lane_weight(self) -> int:
@@ -199,17 +208,19 @@ class Scheduler:
 class Slot:
     """One call's place among the running calls. Create it in the call's task, and `release` it when the call ends."""
 
-    __slots__ = ("_cohort", "_count", "_name", "_weight", "arrival", "scheduler", "source")
+    __slots__ = ("_cohort", "_count", "_name", "_weight", "arrival", "scheduler", "source", "take_arrived")
 
     def __init__(self, scheduler: Scheduler, name: str, source: Hashable, count: Callable[[int, float], None] | None):
         """Prepare for a call of the method `name` on the connection that `source` identifies.
 
         `count` records the status code and duration of a call that ends while it waits.
         """
-        self.scheduler, self._name, self.source, self._count = scheduler, name, source, count
+        self.scheduler = scheduler.for_renewals if name == KEEP_ALIVE else scheduler
+        self._name, self.source, self._count = name, source, count
         self._cohort: Cohort | None = None
         self._weight = 0
         self.arrival: object = None  # see `current_arrival`
+        self.take_arrived: Callable[[int], list[Message]] | None = None  # see `take_arrived_requests`
         _SLOT.set(self)
 
     async def admit(self, request_bytes: int, decode: Callable[[], Decoded]) -> Decoded:
@@ -252,6 +263,7 @@ class Slot:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+        self.take_arrived = None  # it leads back to the call's task
 
     def release(self) -> None:
         if self._cohort:
@@ -282,6 +294,15 @@ def current_arrival() -> object:
     """
     slot = _SLOT.get()
     return slot.arrival if slot else None
+
+
+def take_arrived_requests(count_max: int) -> list[Message]:
+    """Take up to `count_max` of the requests that have arrived behind a stream's current one, without waiting.
+
+    This stops at a request that is large or invalid, which the stream's iterator then handles.
+    """
+    slot = _SLOT.get()
+    return slot.take_arrived(count_max) if slot and slot.take_arrived else []
 
 
 async def yield_if_busy(source: Hashable) -> None:

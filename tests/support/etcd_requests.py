@@ -133,6 +133,12 @@ async def only(message: Message) -> AsyncIterator[Message]:
     yield message
 
 
+async def renew_once(leases: Any, lease_id: int) -> Message:
+    """Send one renewal to a gateway's Lease service, and return the response."""
+    [[response]] = [batch["responses"] async for batch in leases.keep_alive(only({"ID": lease_id}))]
+    return response
+
+
 # --- Random requests ---
 
 

@@ -92,6 +92,12 @@ class Endpoint:
             text = response.read()
             return response.status, json.loads(text) if text.startswith(b"{") else text.decode()
 
+    def renew(self, *leases: int | str) -> list[int]:
+        """Renew leases on one stream, and return their TTLs."""
+        body = "".join(to_json({"ID": lease}) for lease in leases)
+        with self._response("POST", "/v3/lease/keepalive", body) as response:
+            return [int(json.loads(line)["result"].get("TTL", 0)) for line in response]
+
     def watch(self, **fields: Any) -> Iterator[Any]:
         """Yield each response of a watch until the stream ends."""
         with self._response("POST", "/v3/watch", to_json({"create_request": fields})) as response:

@@ -69,6 +69,11 @@ class Pool:
         """The part of the pool that is in use. It can exceed 1."""
         return self.bytes / self.bytes_max
 
+    def room(self, client: Hashable) -> int:
+        """Return how many more bytes a client may be charged at once, and stay within its share."""
+        held = self.bytes_by_client.get(client, 0)
+        return max(0, GUARANTEED_BYTES - held, (self.bytes_max - self.bytes - held) // 2)
+
     def try_charge(self, client: Hashable, size: int) -> Charge | None:
         held = self.bytes_by_client.get(client, 0)
         if held + size <= GUARANTEED_BYTES or held + self.bytes < self.bytes_max:

@@ -19,14 +19,12 @@ from typing import TypeVar
 from food.gateway.memory.budget import MIB
 from food.gateway.memory.pool import GUARANTEED_BYTES, Charge, Pool
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError
+from food.gateway.proto.methods import KEEP_ALIVE
 
 STREAM_BYTES = 16 * 1024  # an open stream's tasks and objects
-# Some work covers all open streams in one iteration of the event loop: a full garbage collection, or their end when all
-# connections close. At about 30 microseconds for a stream, this maximum keeps that near a second.
+# If all connections close, their streams end in one iteration of the event loop. At about 30 microseconds for a stream,
+# this maximum keeps that near a second.
 OPEN_BYTES_MAX = 512 * MIB
-# Each connection still gets a few streams from a full pool. With thousands of connections these add up, so from this
-# total on, each gets only one, with a few watches.
-CROWDED_BYTES, CROWDED_SHARE_BYTES = 576 * MIB, 2 * STREAM_BYTES - 1
 RENEWAL_BYTES, RENEWALS_MAX = 4 * 1024, 2_048  # in flight at the daemons
 # The size of a reply from the history is unknown in advance, so each query reserves an estimate.
 FETCH_BYTES_MIN, FETCHES_MAX = 2 * MIB, 32
@@ -53,22 +51,29 @@ class StreamMemory:
         self.copies = Pool(budget_bytes // 4)  # large values that are read or encoded for one response
         self.unsent = Pool(budget_bytes // 2)  # in the buffers of connections that wait for their clients
         self.renewals = Pool(RENEWALS_MAX * RENEWAL_BYTES)
+        self._first_renewals = Pool(0)  # has only what every connection is guaranteed; see `admit_stream`
         self._trials = Pool(TRIALS_MAX * FETCH_BYTES_MIN)  # see `try_fetch`
         self._on_refusal = on_refusal
         self._fetches: set[Charge] = set()
         self._unread: dict[Callable[[], None], float] = {}  # what aborts each waiting stream, and since when it waits
         self._timer: asyncio.TimerHandle | None = None
 
-    def admit_stream(self, client: Hashable, request_bytes: int) -> Charge:
-        """Charge a new stream, with the request that it keeps and its decoded form. Raises EtcdError."""
-        return self.admit(client, STREAM_BYTES + 2 * request_bytes)
+    def admit_stream(self, client: Hashable, method_name: str, request_bytes: int) -> Charge:
+        """Charge a new stream, with the request that it keeps and its decoded form. Raises EtcdError.
+
+        A connection's first stream of renewals needs no room beside its other streams, or its leases would expire.
+        """
+        size = STREAM_BYTES + 2 * request_bytes
+        is_first_of_renewals = method_name == KEEP_ALIVE and client not in self._first_renewals.bytes_by_client
+        if is_first_of_renewals and (charge := self._first_renewals.try_charge(client, size)):
+            return charge
+        return self.admit(client, size)
 
     def admit(self, client: Hashable, size: int) -> Charge:
         """Charge a new stream or watch to its connection. Raises EtcdError if there is no room."""
-        held = self.open.bytes_by_client.get(client, 0)
-        is_allowed = self.open.bytes < CROWDED_BYTES or held + size <= CROWDED_SHARE_BYTES
-        if is_allowed and (charge := self.open.try_charge(client, size)):
+        if charge := self.open.try_charge(client, size):
             return charge
+        held = self.open.bytes_by_client.get(client, 0)
         self._on_refusal(
             "streams",
             f"open streams and watches take {self.open.bytes // MIB} of {self.open.bytes_max // MIB} MiB,"

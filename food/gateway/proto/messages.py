@@ -141,6 +141,10 @@ ONEOFS = {"RequestOp": range(1, 5), "WatchRequest": range(1, 4), "Compare": rang
 VARINT, FIXED64, BYTES, GROUP, GROUP_END, FIXED32 = range(6)  # protobuf's wire types
 
 
+class ResponseBatch(Message):
+    """Several small responses of a stream, under the key "responses". Equal ones may be the same object."""
+
+
 class InvalidMessage(ValueError):
     """The client's message cannot be decoded."""
 

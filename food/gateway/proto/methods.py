@@ -4,7 +4,8 @@ from __future__ import annotations
 
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
 WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # these block until another client acts
-BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
+KEEP_ALIVE = "Lease/LeaseKeepAlive"
+BIDIRECTIONAL = ("Watch/Watch", KEEP_ALIVE)  # the requests are a stream too
 
 
 def grpc_name(name: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing
 from contextvars import Context
 from functools import partial
+from itertools import islice
 from struct import Struct
 from time import monotonic
 from typing import Any
@@ -37,7 +38,7 @@ from food.gateway.proto.errors import (
     refuse_if,
 )
 from food.gateway.proto.messages import InvalidMessage, Message, Schema, decode, encode
-from food.gateway.scheduler import Slot
+from food.gateway.scheduler import TAKEN_REQUEST_BYTES_MAX, Slot
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, HEADERS, frame
 from food.gateway.transport.header_blocks import literal
@@ -367,18 +368,17 @@ class GrpcCalls:
         slot, memory = self._new_slot(method), self._api.stream_memory
         sender = Sender(GrpcOutlet(streams, stream), slot, memory)
         try:
-            with memory.admit_stream(slot.source, stream.waiting if method.server_streaming else 0):
+            with slot, memory.admit_stream(slot.source, method.name, stream.waiting if method.server_streaming else 0):
                 async with method.scope(), aclosing(method.streaming(self._requests(stream, slot))) as responses:
                     await sender.send_all(responses, _encoder_for(method.response))
         except Exception as error:
             self._refuse(stream, _as_status(error))
         else:
             self._end(stream, SUCCESS)
-        finally:
-            slot.release()
 
     async def _requests(self, stream: Stream, slot: Slot) -> AsyncGenerator[Message, None]:
         """Yield the stream's decoded requests as they arrive. Raises EtcdError."""
+        slot.take_arrived = partial(self._take_arrived, stream)
         arrived_count = 0  # of the remaining requests that belong to `slot.arrival`
         while True:
             while stream.requests:
@@ -409,6 +409,24 @@ class GrpcCalls:
                 return await _decode_in_turn(stream.method, await _decompress_in_thread(sent), 0, slot)
         except InvalidMessage as error:
             raise _as_status(error) from None
+
+    def _take_arrived(self, stream: Stream, count_max: int) -> list[Message]:
+        """Implement `scheduler.take_arrived_requests`. Equal requests are decoded only once."""
+        assert stream.method
+        requests, decoded = stream.requests, dict[bytes, Message]()
+        taken: list[Message] = []
+        for sent in islice(requests, count_max):
+            if sent not in decoded:
+                if sent[0] or len(sent) > TAKEN_REQUEST_BYTES_MAX:
+                    break
+                try:
+                    decoded[sent] = decode(stream.method.request, sent, 5)
+                except InvalidMessage:
+                    break
+            taken.append(decoded[sent])
+        stream.waiting -= sum([REQUEST_BYTES - 5 + len(requests.popleft()) for _ in taken])
+        self._streams.track_buffered(stream, self._abort)
+        return taken
 
     # --- Responses ---
 

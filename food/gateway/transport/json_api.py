@@ -62,8 +62,12 @@ class WholeBody:
 
     async def messages(self, method: Method, slot: Slot) -> AsyncGenerator[Message, None]:
         slot.arrival = object()
+        slot.take_arrived = self._take
         while self._messages:  # an idle stream must not retain them
             yield self._messages.popleft()
+
+    def _take(self, count_max: int) -> list[Message]:
+        return [self._messages.popleft() for _ in range(min(count_max, len(self._messages)))]
 
 
 async def handle_request(
@@ -132,7 +136,7 @@ async def _stream(
         return bool(is_over) and requests.is_single
 
     try:
-        with memory.admit_stream(slot.source, _decoded_bytes(body) if isinstance(body, bytes) else 0):
+        with memory.admit_stream(slot.source, method.name, _decoded_bytes(body) if isinstance(body, bytes) else 0):
             async with asyncio.timeout(left_s or None):
                 requests = WholeBody(await parse_in_turn(method, body, slot)) if isinstance(body, bytes) else body
                 async with method.scope(), aclosing(method.streaming(requests.messages(method, slot))) as responses:

@@ -6,16 +6,18 @@ import asyncio
 import re
 from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Callable
+from functools import partial
 
 from food.gateway.api import Method
 from food.gateway.proto.errors import INVALID_ARGUMENT, STOPPED, EtcdError, refuse_if
 from food.gateway.proto.messages import InvalidMessage, Message
-from food.gateway.scheduler import Slot
+from food.gateway.scheduler import TAKEN_REQUEST_BYTES_MAX, Slot
 from food.gateway.transport.http2_streams import Stream
-from food.gateway.transport.json_api import parse_in_turn
+from food.gateway.transport.json_api import parse_body, parse_in_turn
 
 SCAN_BYTES_MAX = 16 * 1024  # then other clients are served
 SPACE = re.compile(rb"\s*")
+FLAT_OBJECT = re.compile(rb"\{[^{}]*\}")
 OUTSIDE_STRING, INSIDE_STRING = re.compile(rb'[{}"]'), re.compile(rb'[\\"]')
 
 
@@ -40,6 +42,7 @@ class MessageReader:
         stream = self._stream
         assert stream.request_event
         arrived = stream.request_event
+        slot.take_arrived = partial(self._take_arrived, method)
         while True:
             if not self._scanned:
                 self._consume(0)
@@ -58,6 +61,21 @@ class MessageReader:
                     yield message
             else:
                 return
+
+    def _take_arrived(self, method: Method, count_max: int) -> list[Message]:
+        """Implement `scheduler.take_arrived_requests`."""
+        taken: list[Message] = []
+        self._consume(0)
+        while len(taken) < count_max and (
+            found := FLAT_OBJECT.match(self._stream.received, 0, TAKEN_REQUEST_BYTES_MAX)
+        ):
+            try:
+                taken += parse_body(method, found[0])
+            except InvalidMessage:
+                break
+            self._consume(found.end())
+        self._count += len(taken)
+        return taken
 
     def _scan(self) -> int:
         """Scan more of the buffer, and return the size of its first object, or 0 if the end was not found yet."""

@@ -64,7 +64,7 @@ def test_only_local_clients_own_their_leases(pair):
         local.renew(foreign)
         etcd = gateway.ok("lease/grant", TTL=TTL_S)["ID"]
         gateway.ok("kv/put", key=b"/locks/etcd", lease=etcd)
-        gateway.ok("lease/keepalive", ID=etcd)
+        assert [ttl_s > 0 for ttl_s in gateway.renew(etcd, 1)] == [True, False]  # a batch has the token, too
         found = owners(pair, granted, renewed, shared, attached, foreign, etcd)
     assert found == [Owner(boot), Owner(boot, True), NO_OWNER, NO_OWNER, NO_OWNER, Owner(boot, True)]
 

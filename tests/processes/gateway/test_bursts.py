@@ -34,7 +34,7 @@ PORT = 23_798
 CONNECTIONS, DEADLINE_S = 32, 5
 NODE_MIB, STREAMS_NODE_MIB, LARGE_NODE_MIB = 512, 1024, 16_384
 STREAMS_PER_CONNECTION = 3_000  # a large node has the memory for all of them, but its gateway lacks the time
-MANY_CONNECTIONS, FEW_STREAMS = 5_000, 3  # these take the open streams beyond CROWDED_BYTES
+MANY_CONNECTIONS, FEW_STREAMS = 5_000, 3  # these take the open streams far beyond their pool
 IDLE_WATCH = Kind("Watch/Watch", lambda n: {"create_request": {"key": b"idle/%d" % n}})
 BUDGET_PART = 8  # the gateway's large calls get that part of the memory, and waiting requests as much again
 BUDGETS_MAX = 3  # with the one call that may exceed the budget, and the open streams
@@ -171,8 +171,7 @@ def test_a_few_streams_on_each_of_many_connections_harm_no_process_and_no_other_
             for _ in range(99):  # a thread for each would be too many
                 open_streams(FEW_STREAMS, reads=False)
             statuses += open_streams(FEW_STREAMS, reads=True).wait()
-    assert statuses[:FEW_STREAMS] == [OK] * FEW_STREAMS
-    assert sorted(statuses[-FEW_STREAMS:]) == [OK, RESOURCE_EXHAUSTED, RESOURCE_EXHAUSTED]
+    assert statuses == [OK] * (FEW_STREAMS * MANY_CONNECTIONS // 100)
 
 
 @only_long

@@ -52,14 +52,27 @@ def test_an_iteration_begins_calls_for_one_slice_and_other_methods_take_turns(mo
         load = Load(monkeypatch)
         for number in range(100):
             load.start(number, "KV/Put", cost_s=scheduler.SLICE_S / 3.5)
-        load.start("renewal", "Lease/LeaseKeepAlive")
+        load.start("login", "Auth/Authenticate")
         counts = [0]
         while counts[-1] < 101 and len(counts) < 100:
             await asyncio.sleep(0)
             counts.append(len(load.begun))
         assert max(after - before for before, after in itertools.pairwise(counts)) <= 5
-        assert load.begun.index("renewal") <= 8
-        assert [label for label in load.begun if label != "renewal"] == [*range(100)]
+        assert load.begun.index("login") <= 8
+        assert [label for label in load.begun if label != "login"] == [*range(100)]
+
+    asyncio.run(test())
+
+
+def test_renewals_do_not_wait_for_the_time_that_other_work_takes(monkeypatch):
+    async def test():
+        load = Load(monkeypatch)
+        for number in range(10):
+            load.start(number, "Watch/Watch", cost_s=scheduler.SLICE_S * 2)
+        for connection in range(100):
+            load.start("renewal", "Lease/LeaseKeepAlive", connection)
+        await asyncio.sleep(0)
+        assert load.begun == [0, *["renewal"] * 100]
 
     asyncio.run(test())
 

@@ -15,7 +15,7 @@
 """
 
 import pytest
-from support.etcd_requests import only
+from support.etcd_requests import only, renew_once
 from unit.gateway.state_daemons import message, served
 
 from food.gateway.api import unknown_method_error
@@ -74,6 +74,6 @@ async def test_a_watch_from_the_revision_of_a_compaction_gets_its_deletion(servi
 @served
 async def test_a_revoked_lease_is_not_renewed(services, state):
     lease = message("LeaseRequest", ID=(await services.leases.grant(message("LeaseGrantRequest", TTL=60)))["ID"])
-    assert [answer["TTL"] async for answer in services.leases.keep_alive(only(lease))] == [60]
+    assert (await renew_once(services.leases, lease["ID"]))["TTL"] == 60
     await services.leases.revoke(lease)
-    assert [answer["TTL"] async for answer in services.leases.keep_alive(only(lease))] == [0]
+    assert (await renew_once(services.leases, lease["ID"]))["TTL"] == 0

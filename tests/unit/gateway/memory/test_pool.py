@@ -11,6 +11,15 @@ from food.gateway.memory.budget import MIB
 from food.gateway.memory.pool import GUARANTEED_BYTES, Charge, Pool
 from food.gateway.memory.streams import StreamMemory
 from food.gateway.proto.errors import EtcdError
+from food.gateway.proto.methods import KEEP_ALIVE
+
+
+def test_the_room_of_a_client_is_what_its_share_has_left():
+    pool = Pool(16 * MIB)
+    held = [Charge(pool, client, pool.room(client)) for client in range(12)]
+    assert [charge.bytes for charge in held[:3]] == [8 * MIB, 4 * MIB, 2 * MIB]
+    assert held[-1].bytes == GUARANTEED_BYTES
+    assert {*map(pool.room, range(12))} == {0}
 
 
 def test_one_client_gets_half_and_every_client_gets_a_little():
@@ -79,12 +88,16 @@ def test_more_memory_admits_no_more_streams_than_the_event_loop_can_handle_at_on
     assert StreamMemory(4_096 * MIB).open.bytes_max == streams.OPEN_BYTES_MAX
 
 
-def test_a_connection_to_a_crowded_gateway_gets_one_stream_with_a_few_watches():
+def test_a_connection_gets_its_first_stream_of_renewals_whatever_else_is_open():
     memory = StreamMemory(4_096 * MIB)
-    with memory.admit("others", streams.CROWDED_BYTES), memory.admit_stream("new", 0), memory.admit("new", 8_192):
+    with memory.admit("others", 2 * streams.OPEN_BYTES_MAX), memory.admit("own", GUARANTEED_BYTES):
+        for _ in range(2):  # the stream may be opened again
+            with memory.admit_stream("own", KEEP_ALIVE, 0):
+                for name in "Watch/Watch", KEEP_ALIVE:
+                    with pytest.raises(EtcdError):
+                        memory.admit_stream("own", name, 0)
         with pytest.raises(EtcdError):
-            memory.admit_stream("new", 0)
-        assert memory.admit_stream("another", 0)
+            memory.admit_stream("own", KEEP_ALIVE, MIB)
 
 
 @virtually

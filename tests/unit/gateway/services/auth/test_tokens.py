@@ -4,6 +4,7 @@ import asyncio
 from random import Random
 from types import SimpleNamespace
 
+from support.etcd_requests import renew_once
 from support.long import size
 
 from food.gateway.backend.caller import CALLER, NOBODY, Caller
@@ -102,12 +103,9 @@ def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monke
         return 1_000
 
     async def calls(caller):
-        async def requests():
-            yield {"ID": 1}
-
         leases = Leases(SimpleNamespace(query=ask, execute=ask), Identity(None), StreamMemory(1 << 30))
         CALLER.set(caller)
-        assert [answer["ID"] async for answer in leases.keep_alive(requests())] == [1]
+        assert (await renew_once(leases, 1))["ID"] == 1
         await leases.revoke({"ID": 1})
 
     own = gateway()
