@@ -33,6 +33,7 @@ from food.gateway.services.leases import Leases
 from food.gateway.services.locks import Locks
 from food.gateway.services.maintenance import Maintenance
 from food.gateway.services.range_selection import LARGE_KEYS
+from food.gateway.services.range_stream import RangeStream
 from food.gateway.services.snapshots import Snapshots
 from food.gateway.services.watch.service import Watches
 from food.shared.host import memory
@@ -62,6 +63,7 @@ REQUIRED_ACCESS = {
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
 MONITORING_BUFFER_BYTES_MAX = 4 * 1024 * 1024
+RANGE_STREAM = "KV/RangeStream - RangeRequest RangeStreamResponse"  # as in etcd, it has no JSON path
 MEMBER_LIST = "Cluster/MemberList cluster/member/list Empty MemberListResponse"
 
 
@@ -114,6 +116,7 @@ class Services:
         self.refusals = Refusals()
         self.budget = Budget(memory.limits(), lambda: identity.status.resident_bytes or 0)
         self.stream_memory = StreamMemory(self.budget.bytes_max, self.refusals.add)
+        self.range_stream = RangeStream(daemons, identity, self.kv, self.stream_memory.copies)
         self.leases = Leases(daemons, identity, self.stream_memory)
         self.watches = Watches(daemons, identity, self.stream_memory)
         self.locks = Locks(self.kv, self.leases, self.watches, identity.connectivity)
@@ -231,6 +234,7 @@ class Api:
         for line, handler in table.items():
             name, json_path, _, _ = line.split()
             self.by_path[f"/{grpc_name(name)}"] = self.by_json_path[json_path] = make_method(line, handler)
+        self.by_path[f"/{grpc_name('KV/RangeStream')}"] = make_method(RANGE_STREAM, services.range_stream.range_stream)
         if down_url_of:
             # Not for JSON: Patroni divides its timeout among all listed URLs, and waits for each of them in turn.
             with_down_urls = partial(identity.members_with_down_urls, url_of, down_url_of)

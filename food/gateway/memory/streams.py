@@ -1,4 +1,4 @@
-"""The memory of streaming calls: watches, lease renewals, Observe and snapshots (protocol.md, G6).
+"""The memory of streaming calls: watches, lease renewals, Observe, ranges and snapshots (protocol.md, G6).
 
 **What one client sends, or fails to read, makes that client slow or ends its own streams. It never ends a process, or
 another client's stream.** So whatever a stream holds is charged to a pool. If a pool is full, a new stream or watch is
@@ -48,7 +48,7 @@ class StreamMemory:
         self.open = Pool(min(2 * budget_bytes, OPEN_BYTES_MAX))  # streams and watches themselves
         self.live = Pool(budget_bytes // 2)  # the feed's events, and other responses in the streams' queues
         self.history = Pool(budget_bytes // 2)  # the events of watches that catch up
-        self.copies = Pool(budget_bytes // 4)  # large values that are read or encoded for one response
+        self.copies = Pool(budget_bytes // 4)  # large values or pages that are read or encoded for one response
         self.unsent = Pool(budget_bytes // 2)  # in the buffers of connections that wait for their clients
         self.renewals = Pool(RENEWALS_MAX * RENEWAL_BYTES)
         self._first_renewals = Pool(0)  # has only what every connection is guaranteed; see `admit_stream`

@@ -49,6 +49,7 @@ def _puts(prefix, count=128, **fields):
 # Each function returns the request of the call with that number. Calls with different numbers do not conflict.
 SMALL: dict[str, Callable[[int], Message]] = {
     "KV/Range": lambda n: {"key": b"data/%d" % (n % OBJECTS)},
+    "KV/RangeStream": lambda n: DATA | {"limit": 10},
     "KV/Put": lambda n: {"key": b"put/%d" % n},
     "KV/DeleteRange": lambda n: {"key": b"data/%d" % n, "range_end": b"data/%d\0" % n},
     "KV/Txn": lambda n: {"success": _puts(b"txn/%d/" % n, 2)},

@@ -75,6 +75,7 @@ _OWN_KEY = Kind("Watch/Watch", lambda n: {"create_request": {"key": b"large/%d" 
 _LARGEST_KEY = Kind("Watch/Watch", lambda n: {"create_request": {"key": b"%d" % n + bytes(1_000_000)}}, 256)
 _RENEWAL = Kind("Lease/LeaseKeepAlive", SMALL["Lease/LeaseKeepAlive"], 1_024)
 _SNAPSHOT = Kind("Maintenance/Snapshot", lambda n: {}, 64)
+_RANGE = Kind("KV/RangeStream", lambda n: LARGE_KEYS, 64)
 _DELETIONS = _watch(128, **LARGE_KEYS, prev_kv=True, filters=[0])
 LOADS = {
     "many watchers": Load(_watch(4_096, key=b"small"), put_small, 2_000),
@@ -97,6 +98,8 @@ LOADS = {
     "observers of the largest value": Load(_observe(256), proclaim(LARGEST_VALUE, 1), LARGEST),
     "stopped observers of the largest value": Load(_observe(512), proclaim(LARGEST_VALUE, 4)),
     "stopped observers that begin with it": Load(_observe(512), before=proclaim(LARGEST_VALUE, 1)),
+    "streamed ranges": Load(_RANGE, nothing, 4 * LARGEST, before=lambda gateway: put_distinct(gateway, 4)),
+    "stopped streamed ranges": Load(_RANGE, before=lambda gateway: put_distinct(gateway, 12)),
     "snapshots": Load(_SNAPSHOT, nothing, 0, before=lambda gateway: put_distinct(gateway, 12)),
     "stopped snapshots": Load(_SNAPSHOT, before=lambda gateway: put_distinct(gateway, 12)),
 }

@@ -182,6 +182,7 @@ def test_a_few_streams_on_each_of_many_connections_harm_no_process_and_no_other_
         for name, load in LOADS.items()
         for protocol in (GRPC, JSON, JSON_HTTP1)
         if not (load.further and protocol == JSON_HTTP1)  # in HTTP/1, no request can follow a response
+        if protocol == GRPC or load.kind.method != "KV/RangeStream"
     ],
 )
 def test_streams_harm_no_process_and_no_other_client(real, many_files, name, protocol):
