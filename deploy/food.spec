@@ -19,6 +19,7 @@ Requires: util-linux
 Recommends: python3-hpack
 Recommends: python3-prometheus_client
 Recommends: python3-uvloop
+Recommends: python3-wsproto
 # The package is also for witnesses and clients, which need no Pacemaker. dnf does not install what is only suggested.
 Suggests: corosync
 Suggests: pacemaker

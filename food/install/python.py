@@ -15,7 +15,7 @@ from food.shared.host import blake2b_check, fapolicyd
 SYSTEM_PYTHON = "/usr/bin/python3"
 # module: its name for pip
 NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers", "cryptography": "cryptography"}
-FOR_ETCD = {"hpack": "hpack", "prometheus_client": "prometheus-client"}
+FOR_ETCD = {"hpack": "hpack", "prometheus_client": "prometheus-client", "wsproto": "wsproto"}
 STDLIB_MODULES = ("sqlite3", "ctypes")  # a Python may be built or packaged without them
 FIRST_LINE_BYTES_MAX = 127  # of a script, in kernels before 5.1
 NOBODY = 65534

@@ -30,6 +30,7 @@ FOOD = (
     "python3-prometheus-client",
     "python3-sortedcontainers",
     "python3-uvloop",
+    "python3-wsproto",
     "python3-zmq",
 )
 TESTS = (
@@ -57,6 +58,7 @@ TESTS = (
     "python3-etcd3",
     "python3-grpcio",
     "python3-venv",
+    "python3-websocket",
     "rclone",
     "rpm",
     "spin",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from http import HTTPStatus
+from importlib.util import find_spec
 
 from food.gateway.api import Api
 from food.gateway.memory.tasks import cancel_and_free
@@ -17,6 +18,11 @@ from food.gateway.transport.http1_requests import Request, RequestParser
 from food.gateway.transport.peer import Peer
 from food.gateway.transport.streamed_responses import PIECE_BYTES_MAX
 
+HAS_WEBSOCKETS = find_spec("wsproto") is not None
+if HAS_WEBSOCKETS:
+    from food.gateway.transport.websocket import WebSocket
+
+NO_WEBSOCKETS = "a WebSocket needs the module wsproto: install python3-wsproto, restart food"
 LINGER_S = 10.0
 HALF_CLOSE_S_MAX = 0.1  # a client that only half-closes does so right after its request
 REASONS = {status.value: status.phrase for status in HTTPStatus}
@@ -26,6 +32,7 @@ class Http1:
     """The server side of one HTTP/1 connection.
 
     It handles one request at a time, so it also provides the methods that send the current response (json_api.Reply).
+    After an upgrade, it passes everything on to a WebSocket.
     """
 
     def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
@@ -45,9 +52,13 @@ class Http1:
         self._keeps_alive = False  # as the headers of a streaming response have promised
         self._writable = asyncio.Event()
         self._writable.set()
+        self._websocket: WebSocket | None = None
 
     def receive(self, data: bytes) -> None:
         if self._transport.is_closing() or self._discards:
+            return
+        if self._websocket:
+            self._websocket.receive(data)
             return
         self._requests.buffer += data
         self._received_at = time.monotonic()
@@ -98,7 +109,9 @@ class Http1:
     def drain_calls(self, stage: Stage) -> None:
         """Close the connection after its next response, or sooner if this stage of the gateway's exit requires it."""
         self._is_draining = True
-        if self._task and self._request and not self._has_ended:
+        if self._websocket:
+            self._websocket.drain_calls(stage)
+        elif self._task and self._request and not self._has_ended:
             method = self._api.by_json_path.get(self._request.headers.call)
             # No other call can begin before this one ends.
             if error := interruption(max(stage, Stage.ACKNOWLEDGED), method):
@@ -113,12 +126,16 @@ class Http1:
         self._track_buffered()
         if self._task:
             cancel_and_free(self._task)
+        if self._websocket:
+            self._websocket.lost()
 
     def paused(self, paused: bool) -> None:
         if paused:
             self._writable.clear()
         else:
             self._writable.set()
+            if self._websocket:
+                self._websocket.answer_ping()
 
     def _next(self) -> None:
         try:
@@ -127,7 +144,9 @@ class Http1:
             self._requests.clear()
             self.send_response(text(*error.args))
             return
-        if found:
+        if found and found[0].upgrade and found[0].headers.call in self._api.by_json_path:
+            self._upgrade(found[0])
+        elif found:
             self._request, self._continued = found[0], False
             self._has_begun = self._has_ended = False
             self._task = asyncio.create_task(self._serve(*found))
@@ -138,6 +157,18 @@ class Http1:
         ):
             self._continued = True
             self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def _upgrade(self, request: Request) -> None:
+        """Hand the connection over to a WebSocket, or refuse that and close it."""
+        first_frames = bytes(self._requests.buffer)
+        self._requests.clear()
+        if error := self.peer.check_request(request.headers.host, request.headers.has_origin):
+            self.send_response(error_response(error))
+        elif not HAS_WEBSOCKETS:
+            self.send_response(text(501, NO_WEBSOCKETS))
+        else:
+            self._websocket = WebSocket(self._transport, self._api, self.peer, request, self._writable)
+            self._websocket.receive(first_frames)
 
     async def _serve(self, request: Request, body: bytes) -> None:
         try:

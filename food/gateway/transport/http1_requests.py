@@ -32,6 +32,15 @@ ABSOLUTE = re.compile(rb"https?://([^/?@]*)(/[^?]*)?(\?.*)?", re.I)  # 3.2.2: th
 FOLD = re.compile(rb"\r?\n[ \t]+")  # 5.2: obsolete line folding
 CONTROL = re.compile(rb"[\0-\x08\n-\x1f\x7f]")
 CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;[^\0\r\n]*)?\r\n")
+TOKEN_COOKIE = re.compile(rb'(?:^|[;,])\s*token="?([^;,"\s]*)')
+
+
+class Upgrade(NamedTuple):
+    """A request's opening handshake for a WebSocket (RFC 6455, 4.2.1)."""
+
+    key: bytes
+    offers_bearer: bool  # as its first subprotocol
+    token: str  # from the cookie `token`, or else from the subprotocols "Bearer, TOKEN", as in etcd
 
 
 class Request(NamedTuple):
@@ -42,6 +51,7 @@ class Request(NamedTuple):
     keep_alive: bool  # the connection can be reused
     chunked: bool
     is_http10: bool  # HTTP/1.0 has neither chunked encoding nor status 100
+    upgrade: Upgrade | None
 
 
 class RequestParser:
@@ -153,9 +163,29 @@ def _parse_header(text: bytes) -> Request:
         raise HttpError(400, "HTTP/1.0 does not allow Transfer-Encoding: send Content-Length")
     if coding is not None and coding.lower() != b"chunked":
         raise HttpError(501, "the only supported Transfer-Encoding is chunked")
-    closes = b"close" in (option.strip() for option in headers.get(b"connection", b"").lower().split(b","))
+    closes = b"close" in _options(headers, b"connection")
     ambiguous = coding is not None and parsed.length is not None  # 6.1: chunked wins, and the connection is closed
-    return Request(parsed, headers.get(TIMEOUT), not (is_http10 or closes or ambiguous), coding is not None, is_http10)
+    keep_alive = not (is_http10 or closes or ambiguous)
+    upgrade = _parse_upgrade(headers) if verb == b"GET" and not is_http10 else None
+    return Request(parsed, headers.get(TIMEOUT), keep_alive, coding is not None, is_http10, upgrade)
+
+
+def _options(headers: dict[bytes, bytes], name: bytes) -> list[bytes]:
+    """Return the items of a header that is a list, in lowercase."""
+    return [option.strip() for option in headers.get(name, b"").lower().split(b",")]
+
+
+def _parse_upgrade(headers: dict[bytes, bytes]) -> Upgrade | None:
+    """Return the WebSocket handshake in a request's headers, or None if there is none. Raises HttpError."""
+    if b"upgrade" not in _options(headers, b"connection") or b"websocket" not in _options(headers, b"upgrade"):
+        return None
+    key = headers.get(b"sec-websocket-key")
+    if not key or b"13" not in _options(headers, b"sec-websocket-version"):
+        raise HttpError(400, "a WebSocket needs the headers Sec-WebSocket-Key and Sec-WebSocket-Version: 13")
+    protocols = headers.get(b"sec-websocket-protocol", b"")
+    cookie = TOKEN_COOKIE.search(headers.get(b"cookie", b""))
+    token = cookie[1] if cookie else protocols.partition(b"Bearer,")[2].strip()
+    return Upgrade(key, protocols.startswith(b"Bearer"), token.decode("latin-1"))
 
 
 def _fields(lines: bytes) -> list[Field]:

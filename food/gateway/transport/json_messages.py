@@ -1,4 +1,4 @@
-"""Read the JSON messages of an HTTP/2 request body while it arrives."""
+"""Read the JSON messages of a request body while it arrives, over HTTP/2 or a WebSocket."""
 
 from __future__ import annotations
 
@@ -7,18 +7,30 @@ import re
 from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
+from typing import Protocol
 
 from food.gateway.api import Method
 from food.gateway.proto.errors import INVALID_ARGUMENT, STOPPED, EtcdError, refuse_if
 from food.gateway.proto.messages import InvalidMessage, Message
 from food.gateway.scheduler import TAKEN_REQUEST_BYTES_MAX, Slot
-from food.gateway.transport.http2_streams import Stream
 from food.gateway.transport.json_api import parse_body, parse_in_turn
 
 SCAN_BYTES_MAX = 16 * 1024  # then other clients are served
 SPACE = re.compile(rb"\s*")
 FLAT_OBJECT = re.compile(rb"\{[^{}]*\}")
 OUTSIDE_STRING, INSIDE_STRING = re.compile(rb'[{}"]'), re.compile(rb'[\\"]')
+
+
+class Body(Protocol):
+    """A request body that is still arriving."""
+
+    received: bytearray  # not yet handled
+    ended: bool
+    is_cut_off: bool  # the gateway is exiting, and waits for no more
+
+    @property
+    def request_event(self) -> asyncio.Event | None:
+        """The event that is set when one of the other fields has changed."""
 
 
 class MessageReader:
@@ -28,7 +40,7 @@ class MessageReader:
     `on_consumed` is called after bytes were removed from the buffer.
     """
 
-    def __init__(self, stream: Stream, on_consumed: Callable[[], None]):
+    def __init__(self, stream: Body, on_consumed: Callable[[], None]):
         self._stream, self._on_consumed = stream, on_consumed
         self._count = 0
         self._scanned = self._depth = 0  # of the first object in the buffer

@@ -1,15 +1,18 @@
 """Users through real gateways, by etcd's JSON: logins, tokens, and watches that lose their permission."""
 
 import asyncio
+import json
+import socket
 import time
 from contextlib import closing
 from unittest import mock
 
 import pytest
 from support.daemons import report, serving
-from support.gateways import Endpoint, Gateway, gateways
+from support.gateways import Endpoint, Gateway, gateways, to_json
 from support.marks import only_long, plain_cases
 from support.waiting import HANG_TIMEOUT_S, eventually
+from wsproto import ConnectionType, WSConnection, events
 
 from food.client.client import Client
 from food.client.key_file import format_key_file
@@ -30,6 +33,27 @@ def results(watch):
     """Yield the result of each response of a watch."""
     with closing(watch):
         yield from (response["result"] for response in watch)
+
+
+def watch_over_websocket(gateway, **fields):
+    """Yield each response of a watch over a WebSocket, whose subprotocols carry the token."""
+    host, port = gateway.endpoint.rsplit(":", 1)
+    frames = WSConnection(ConnectionType.CLIENT)
+    protocols = ["Bearer", gateway.token.rstrip("=")] if gateway.token else []
+    with socket.create_connection((host, int(port)), gateway.timeout_s) as link:
+        link.sendall(frames.send(events.Request(host, "/v3/watch", subprotocols=protocols)))
+        text = ""
+        while data := link.recv(65_536):
+            frames.receive_data(data)
+            for event in frames.events():
+                if isinstance(event, events.AcceptConnection):
+                    link.sendall(frames.send(events.TextMessage(to_json({"create_request": fields}))))
+                    continue
+                assert isinstance(event, events.TextMessage), event
+                text += event.data
+                if event.message_finished:
+                    yield json.loads(text)
+                    text = ""
 
 
 @pytest.fixture(scope="module")
@@ -106,6 +130,16 @@ def test_a_failed_login_costs_time_here_and_the_primary_nothing(cluster, nodes):
         assert time.monotonic() - began >= PENALTY_S
     assert report(cluster["n1"])["reads"][0] == reads
     assert 'food_etcd_refusals_total{reason="login"} 4.0' in nobody.get("/metrics")[1]
+
+
+def test_a_watch_over_a_websocket_needs_a_login(nodes):
+    with closing(results(watch_over_websocket(nodes["n3"], **APP))) as anonymous:
+        assert next(anonymous)["cancel_reason"].endswith(NO_USER)
+    alice = nodes["n3"].logged_in("alice")
+    with closing(results(watch_over_websocket(alice, **APP))) as watch:
+        assert "canceled" not in next(watch)
+        revision = alice.ok("kv/put", key=b"app/k", value=bytes(300_000))["header"]["revision"]
+        assert [event["kv"]["mod_revision"] for event in next(watch)["events"]] == [revision]
 
 
 def test_revoked_permission_ends_a_watch_before_the_next_change(nodes):

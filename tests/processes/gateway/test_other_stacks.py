@@ -309,7 +309,7 @@ def http_requests(number, version):
         "keep alive": Request("POST", "/v3/lease/keepalive", b'{"ID": %d}' % number * 2),
         "lock until the deadline": Request("POST", "/v3/lock/lock", lock, soon),
         "unknown call": Request("POST", "/v3/kv/unknown", b"{}"),
-        "WebSocket": Request("GET", "/v3/watch", None, WEBSOCKET),
+        "WebSocket without a key": Request("GET", "/v3/watch", None, WEBSOCKET),
         **{
             page: Request("GET", page) for page in ("/health", "/health?serializable=true", "/livez?verbose", "/readyz")
         },
@@ -321,7 +321,7 @@ def http_requests(number, version):
     }
     if version == 1:
         return found | {"put in chunks": put(headers={"transfer-encoding": "chunked"})}
-    del found["WebSocket"]
+    del found["WebSocket without a key"]
     return found | {
         "gRPC with gzip": by_grpc(lambda message: prefixed(gzip.compress(message), 1), grpc_encoding="gzip"),
         "gRPC with broken gzip": by_grpc(partial(prefixed, compressed=1), grpc_encoding="gzip"),
@@ -342,7 +342,6 @@ HTTP_DIFFERENCES = {
     "put of two messages": (400, "two messages for a call that takes one"),
     "unknown call": (501, "an unknown call"),
     "range with an unknown order": (400, "an unknown enum value name"),
-    "WebSocket": (405, "WebSocket"),
     "HEAD /health": (200, "`HEAD`"),
     "gRPC": (415, "a gRPC path over HTTP/1"),
     "gRPC with another content type": (415, "or with another content type"),

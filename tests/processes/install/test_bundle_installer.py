@@ -72,7 +72,7 @@ def test_wheels_suit_the_nodes_and_need_only_unpacking(tmp_path: Path, arch, ver
                         assert int.from_bytes(content[18:20], "little") == elf_machine, member
                         compiled.add(project)
     assert compiled == {"pyzmq", "msgpack", "uvloop", "cryptography", "cffi"}
-    assert projects >= {"food", "sortedcontainers", "hpack", "prometheus_client"}
+    assert projects >= {"food", "sortedcontainers", "hpack", "prometheus_client", "wsproto", "h11"}
 
 
 def test_install_without_pip_is_idempotent_and_repairs_damage(tmp_path: Path, old: Path) -> None:

@@ -18,6 +18,12 @@ def test_a_missing_module_is_named_with_its_package() -> None:
     assert ended.returncode == 5 and "python3-hpack" in line
 
 
+def test_the_gateway_loads_without_wsproto() -> None:
+    """A node may lack it after an upgrade."""
+    code = "import sys; sys.modules['wsproto'] = None; import food.gateway.serve, food.gateway.transport.http1 as http1"
+    subprocess.run([sys.executable, "-c", f"{code}; assert not http1.HAS_WEBSOCKETS"], cwd=ROOT, check=True)
+
+
 def test_open_file_limit_is_raised_to_hard_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:

@@ -47,6 +47,7 @@ class Tokens:
     def issue(self, name: str, generation: int) -> str:
         assert self._key
         signed = NUMBERS.pack(generation, int(time.time()) + TOKEN_S + STEP_S) + name.encode()
+        # compat: 0.11 needs the padding. Without it, the token would be a valid WebSocket subprotocol as it is.
         return urlsafe_b64encode(self._signature(signed) + signed).decode()
 
     def caller(self, token: str, common_name: str | None) -> Caller:
@@ -72,8 +73,10 @@ class Tokens:
 
         The digest is b"" if the token is invalid. A valid token is cached; its expiry is not checked here.
         """
+        encoded = token.removeprefix("Bearer ")
+        encoded += "=" * (-len(encoded) % 4)  # a WebSocket subprotocol cannot contain the padding
         try:
-            data = urlsafe_b64decode(token.removeprefix("Bearer ")) if len(token) <= TOKEN_CHARS_MAX else b""
+            data = urlsafe_b64decode(encoded) if len(token) <= TOKEN_CHARS_MAX else b""
         except ValueError:
             return INVALID, 0, b""
         signature, signed = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]

@@ -15,7 +15,18 @@ from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.host import fapolicyd
 from food.shared.host.blake2b_check import blake2b_error
 
-PACKAGES = ("food", "zmq", "msgpack", "sortedcontainers", "cryptography", "hpack", "prometheus_client", "uvloop")
+PACKAGES = (
+    "food",
+    "zmq",
+    "msgpack",
+    "sortedcontainers",
+    "cryptography",
+    "hpack",
+    "prometheus_client",
+    "uvloop",
+    "wsproto",
+    "h11",
+)
 # fapolicyd denies with EPERM, file modes with EACCES. It may take source for plain text, and still deny the bytecode.
 PRINT_DENIED_DIRECTORIES = r"""
 import errno, os, re, sys
