@@ -378,8 +378,8 @@ class Channels:
                 done = self._in_flight.pop(requester)
                 self._withdraw_or_release(requester)
                 done(outcome)
-        self._sockets.send_probes(now)
         self._sockets.send_all_due(active, now)
+        self._sockets.send_probes(now)  # second, because a late request has just asked for them
         self._receive_from(self._sockets.poller.poll(0), now)
         if self._in_flight:
             self._tick_by(max(now + POLL_S, min(requester.idle_until for requester in self._in_flight)), now)
@@ -424,8 +424,12 @@ class Channels:
             self._tick_by(now + POLL_S, now)
 
     def _receive_from(self, ready: list[tuple[Any, int]], now: float) -> None:
+        finder = self._sockets.finder
+        version = finder.version
         for endpoint, reply in self._sockets.replies(ready):
             self._take(endpoint, reply, now)
+        if finder.version != version and self._in_flight:  # the waiting requests go to the new primary at once
+            self._tick_by(now, now)
 
     def _take(self, endpoint: str, reply: Sequence[Any], now: float) -> None:
         """Pass a node's reply to the requester that sent the request, then finish or continue that request."""

@@ -18,7 +18,8 @@ from food.shared.wire.codec import pack
 PROBE_EVERY_S = 0.1  # probe interval while a request waits for a primary
 ANNOUNCEMENT_TTL_S = 1.0  # how long a node's announcement that it is primary stays valid
 STATUS_FRESH_S = 1.0  # an older status does not explain a timeout
-OTHERS_AFTER_S = 0.5  # after this long without a primary, the other members are probed too
+# After this long without a primary, the other members are probed too: before a takeover after a power loss has ended.
+OTHERS_AFTER_S = 0.15
 LEARNED_MAX = 16  # endpoints learned from nodes, in addition to the configured ones
 ENDPOINT_CHARS_MAX = 256
 
@@ -104,6 +105,7 @@ class PrimaryFinder:
         self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's latest raw probe reply
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
         self.key_errors: dict[str, str] = {}  # endpoints that the client may not use without another key, and why
+        self.closed_at: dict[str, float] = {}  # by endpoint: when its connection was last found closed
         self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
         self._announcements: dict[str, PrimaryAnnouncement] = {}
         self._refused: dict[str, float] = {}  # when an endpoint last said that it is not primary
@@ -134,8 +136,8 @@ class PrimaryFinder:
             return []
         if self._seeking_since is None:
             self._seeking_since = now
-        elif len(self.configured) == 1 and now - self._seeking_since > OTHERS_AFTER_S:
-            self.learn_others(now)  # the only configured node may be down
+        elif now - self._seeking_since > OTHERS_AFTER_S:
+            self.learn_missing_members(now)  # the configured nodes may be down, and a hint would cost another round
         self._next_probe = now + self.probe_every_s
         self.needs_primary = False
         return self.endpoints
@@ -199,6 +201,17 @@ class PrimaryFinder:
         endpoints = self.endpoints
         if endpoints[self.last_responder] == endpoint:
             self.last_responder = (self.last_responder + 1) % len(endpoints)
+
+    def on_closed(self, endpoint: str, now: float) -> None:
+        """Record that the connection to `endpoint` was closed, so that the requests sent on it will get no reply.
+
+        The node stays the target, because only the connection may have failed. But its daemon has probably exited, so
+        the next request that waits probes all members at once.
+        """
+        self.closed_at[endpoint] = now
+        if endpoint == self.target:
+            self.learn_missing_members(now)
+            self._next_probe = now
 
     def on_failed(self, endpoint: str, text: str, now: float) -> None:
         """Record that connecting to `endpoint` failed with the error `text`. The node may still be the primary."""

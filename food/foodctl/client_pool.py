@@ -162,6 +162,8 @@ class ClientPool:
     def _tick(self, now: float) -> None:
         """Time out or retry the clients' pending requests, and send the probes that are due to find the primary."""
         self._next_tick = now + TICK_S
+        if connection := self._for_probes.get(self.finder.target or ""):  # the clients' connections have no monitor
+            self._check(connection, now)
         for client in self.clients:
             if client.requester.busy:
                 outcome = client.requester.expire(now)
@@ -184,10 +186,7 @@ class ClientPool:
         try:
             connection.socket.send(self.finder.probe_frame(), zmq.NOBLOCK)
         except zmq.Again:  # not connected yet; the next tick retries
-            if failure := connection.failure():
-                self.finder.on_failed(connection.endpoint, failure.text, now)
-                if failure.reached:
-                    self._keyring.renew(now, self._key_requests)
+            self._check(connection, now)
             if self._must_reopen(connection, now):
                 self._close(self._for_probes.pop(connection.endpoint))
                 self._request_probe(connection.endpoint)
@@ -195,6 +194,15 @@ class ClientPool:
         connection.usable_at = now
         connection.is_probe_pending = False
         self._enqueue(connection)
+
+    def _check(self, connection: PooledConnection, now: float) -> None:
+        """Record a probe connection's close or latest failure. After a failed handshake, reload the keys."""
+        if failure := connection.failure():
+            self.finder.on_failed(connection.endpoint, failure.text, now)
+            if failure.reached:
+                self._keyring.renew(now, self._key_requests)
+        if connection.take_close():
+            self.finder.on_closed(connection.endpoint, now)
 
     def _must_reopen(self, connection: PooledConnection, now: float) -> bool:
         return now - connection.usable_at > REOPEN_S or connection.outdated(self._keyring)

@@ -79,11 +79,11 @@ def test_client_with_one_endpoint_learns_other_members() -> None:
         finder.needs_primary = True
         assert finder.probes(float(now)) == [local]
         finder.on_info(local, info("primary", 1, node="n1", members=members), float(now))
-    for soon in (5.0, 5.12, 5.24, 5.36, 5.48):
+    for soon in (5.0, 5.12):
         finder.needs_primary = True
         assert finder.probes(soon) == [local]
     finder.needs_primary = True
-    assert finder.probes(5.6) == [local, "n2:1", "n3:1"]
+    assert finder.probes(5.24) == [local, "n2:1", "n3:1"]
 
 
 def test_one_late_reply_does_not_trigger_probing_all_members() -> None:
