@@ -9,6 +9,7 @@ On a slow disk, the save may stay *open* (protocol.md, L5). The shell then conti
     while the save is in flight and `Replica.accepts_input`:
         pass on requests and messages, but no tick and nothing else; then call `finish_read_iteration`
     wait for the save, and call `end_open_save`
+    if `Replica.open_save` is set again, the primary gathers writes: repeat these steps, with no save to wait for
     begin the next iteration with `Replica.replay_waiting`
 """
 

@@ -68,7 +68,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "half_installed_snapshot": DefectSeed(46, "churn", "ValueError: state hash 28107b8db03c3150 of 5 keys, expe"),
     "failed_save_ignored": DefectSeed(3, None, "Violation: acknowledged entries are durable"),
     "early_ack_names_unsaved_index": DefectSeed(0, "saves", "Violation: acknowledged entries are durable"),
-    "older_epochs_round_confirmed": DefectSeed(9, "saves", "Violation: an Ack confirms only a read round that its e"),
+    "older_epochs_round_confirmed": DefectSeed(23, "saves", "Violation: an Ack confirms only a read round that its e"),
     "commit_passes_saved_index": DefectSeed(0, "saves", "Violation: a reply leaves only while all that this node"),
     "every_save_is_open": DefectSeed(0, "saves", "Violation: a reply leaves only while all that this node"),
     "save_never_closes": DefectSeed(0, "saves", "Violation: a node is silent once its save has been in f"),

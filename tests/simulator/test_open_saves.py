@@ -15,3 +15,9 @@ def test_serving_during_saves_violates_no_rule():
 @only_long
 def test_crashes_both_keep_and_lose_saves_in_flight():
     assert not missing_faults({"crash keeps an open save", "crash loses an open save"}, range(50), SAVES)
+
+
+@only_long
+def test_gathering_ends_in_every_way():
+    ends = {"the gathered writers return", "the gathered writers stay away", "crash while gathering"}
+    assert not missing_faults(ends, range(50), SAVES)

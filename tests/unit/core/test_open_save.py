@@ -7,6 +7,7 @@ from support.commands import command
 from unit.core.clusters import bootstrapped
 
 from food.core import iteration
+from food.core.gathering import SKIPPED_ROUNDS_MAX, Gathering
 from food.core.open_save import WAITING_BYTES_MAX, WAITING_MAX, message_bytes
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Ack, Append, Chunk, Entry, Epoch, FetchReply, Heartbeat, Kind, Poll, Seal
@@ -31,7 +32,7 @@ class Driver:
         self.in_flight = save
 
     def finish(self):
-        if self.in_flight:
+        if self.replica.open_save:
             return iteration.finish_read_iteration(self.replica, self.node, self.sim.now)
         return iteration.finish_iteration(self.replica, self.node, self.sim.now, may_open=True)
 
@@ -363,3 +364,69 @@ def test_an_export_learns_of_the_load_during_a_save():
     export = primary.local.exports.running["name"] = Mock()
     primary.finish()
     export.throttle.on_iteration.assert_called_once_with(primary.local.state.work)
+
+
+# --- Gathering ---
+
+SYNC_MS = 5
+
+
+def saving_with_two_writers():
+    """Return a pair whose primary saves the write "first", while the write "second" waits."""
+    sim, primary, backup = drivers(2)
+    primary.replica.environment = primary.replica.environment._replace(sync_ms=SYNC_MS)
+    primary.write(b"first")
+    primary.write(b"second")
+    return sim, primary, backup
+
+
+def test_the_primary_gathers_until_the_answered_writer_has_returned():
+    sim, primary, _ = saving_with_two_writers()
+    replica = primary.replica
+    primary.end_save()
+    assert replica.accepts_input(sim.now + SYNC_MS) and not replica.accepts_input(sim.now + SYNC_MS + 1)
+    sim.deliver_next("n1", "n2", Append)
+    primary.receive("n2", Ack)
+    assert sim.write_status(b"first") == 0
+    primary.write(b"third")
+    assert not replica.accepts_input(sim.now) and sim.values("n1")[-1] == b"first"
+    iteration.end_open_save(replica, primary.node, sim.now)
+    primary.next_iteration()
+    assert len(primary.in_flight.entries) == 2 and sim.values("n1")[-2:] == [b"second", b"third"]
+
+
+def test_gathering_ends_when_the_save_before_it_would_have_closed():
+    sim, primary, _ = saving_with_two_writers()
+    sim.now += HEARTBEAT_MS - 1
+    primary.end_save()
+    assert primary.replica.accepts_input(sim.now) and not primary.replica.accepts_input(sim.now + 1)
+
+
+@pytest.mark.parametrize("reason", ["lone writer", "closed", "full", "unapplied", "bulk writes", "backoff"])
+def test_the_primary_does_not_gather(reason):
+    sim, primary, _ = saving_with_two_writers()
+    replica = primary.replica
+    if reason == "lone writer":
+        replica.waiting.take_all()
+    elif reason == "closed":
+        sim.now += HEARTBEAT_MS
+    elif reason == "full":
+        replica.waiting.add(Mock(), WAITING_BYTES_MAX)
+    elif reason == "unapplied":
+        primary.local.commit_target = 4
+    elif reason == "backoff":
+        replica._gathering.on_end(have_all_returned=False)
+    with patch.object(type(replica), "has_due_writes", reason == "bulk writes"):
+        primary.end_save()
+    assert replica.open_save is None
+
+
+@pytest.mark.parametrize("outcomes", [[False], [True, False]])
+def test_gathering_becomes_rare_unless_it_mostly_succeeds_and_recovers_at_once(outcomes):
+    gathering = Gathering()
+    for outcome in outcomes * 10:
+        gathering.on_end(outcome)
+    turns = [gathering.take_turn() for _ in range(SKIPPED_ROUNDS_MAX + 1)]
+    assert turns.index(True) == SKIPPED_ROUNDS_MAX
+    gathering.on_end(have_all_returned=True)
+    assert gathering.take_turn()
