@@ -50,4 +50,5 @@ class Environment(NamedTuple):
     bounds: SizeBounds = SizeBounds()
     takeover_ms: int = 0  # the parameter, or 0 without it: food/core/failover/takeover.py
     promotability: Promotability = Promotability.UNKNOWN
+    promotability_outdated_ms: int | None = None  # since when the CIB may have differed from what that is based on
     sync_ms: int = 0  # how long one sync of this node's disk has recently taken: food/daemon/storage/sync_time.py

@@ -8,6 +8,7 @@ sends to a client that is just exiting.
 import os
 import select
 import socket
+from collections.abc import Callable
 
 from food.guardian.child_task import ChildTask
 from food.guardian.controllers.quiet_period import NEVER, QuietPeriod
@@ -29,8 +30,10 @@ TRACK_KEYS = ["stdbuf", "--output=L", "corosync-cmapctl", "-T", *PREFIXES]  # th
 class ActivityWatch:
     """Begins and ends the quiet periods. It has at most one child process, and never waits for it."""
 
-    def __init__(self, quiet: QuietPeriod, poller: select.poll, now: float) -> None:
+    def __init__(self, quiet: QuietPeriod, poller: select.poll, report: Callable[[bool], None], now: float) -> None:
+        """`report` is called with True for each output of the tool, and with False when the tool ends."""
         self._quiet = quiet
+        self._report = report
         self._poller = poller
         self._task = ChildTask()
         self._socket: socket.socket | None = None  # the tool's standard input and output
@@ -85,6 +88,7 @@ class ActivityWatch:
         else:
             self._end_quiet_period(now)
             self._quiet_at = now + PAUSE_S
+            self._report(True)
         return was_quiet
 
     def _count_output(self, output_bytes: int, now: float) -> int:
@@ -113,6 +117,7 @@ class ActivityWatch:
         if self._socket is None:
             return
         self._end_quiet_period(now)
+        self._report(False)
         self._quiet_at = NEVER
         self._start_at = now + restart_after_s
         self._task.kill()  # Corosync would queue its reports without limit for a tool that hangs

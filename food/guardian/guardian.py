@@ -131,7 +131,7 @@ class Guardian:
         self.reloader = Reload(self.last_good, self.instance_id)
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
         self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
-        self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, time.monotonic())
+        self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, self.report_activity, time.monotonic())
         self.witness_watch = WitnessWatch(str(self.parameters["data_dir"]))
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
@@ -145,6 +145,12 @@ class Guardian:
             parameters_differ=self.parameters_differ,
             log=self.log,
         )
+
+    def report_activity(self, is_watching: bool) -> None:
+        """Tell the daemon at once that the CIB may have changed, unless it has yet to read earlier packets."""
+        if not is_watching or not self.daemon.has_unsent_packets:
+            self.daemon.send({"activity": is_watching})
+            self.daemon.flush()
 
     def log(self, level: str, text: str) -> None:
         if self.logger:

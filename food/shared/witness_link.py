@@ -24,7 +24,7 @@ from food.shared.security.curve import (
 )
 from food.shared.security.witness_file import WitnessFile, join_address
 from food.shared.wire.witness import WitnessCall, WitnessReply
-from food.shared.wire.witness_requests import FRAME_BYTES_MAX, pack_call, parse_reply
+from food.shared.wire.witness_requests import FRAME_BYTES_MAX, pack_call, parse_alone_ms, parse_reply
 
 REPLY_MS = 2_500  # shorter than the core's own timeout, so that it learns why a call failed
 TIMEOUTS_MAX = 4  # in a row, after which an open connection is replaced: a proxy may keep a dead one alive
@@ -62,6 +62,7 @@ class WitnessLink:
         self._is_connected = False  # by TCP; the handshake may still run
         self._timeouts = 0
         self._call: WitnessCall | None = None
+        self._alone_ms = 0  # for the reply to that call
 
     def fileno(self) -> int:
         return self._epoll.fileno()
@@ -70,6 +71,7 @@ class WitnessLink:
         """Send a call in place of the outstanding one. Return its reply if that is known already."""
         assert call.witness == self._file.id
         self._call, self.deadline_ms = call, now_ms + REPLY_MS
+        self._alone_ms = 0
         if not self._addresses:
             return self._fail("has a host name that cannot be resolved: check DNS, or use an IP address")
         try:
@@ -155,9 +157,13 @@ class WitnessLink:
         with suppress(zmq.Again):
             for _ in range(REPLIES_PER_RECEIVE_MAX if self._connection else 0):
                 assert self._connection
-                reply = parse_reply(self._connection[0].recv(zmq.NOBLOCK))
-                if reply and self._call and reply.number == self._call.number:
-                    found = reply
+                frame = self._connection[0].recv(zmq.NOBLOCK)
+                if self._call is None:
+                    continue
+                if (alone_ms := parse_alone_ms(frame, self._call.number)) is not None:
+                    self._alone_ms = alone_ms
+                elif (reply := parse_reply(frame)) and reply.number == self._call.number:
+                    found = reply._replace(alone_ms=self._alone_ms)
         return found
 
     def _fail(self, failure: str) -> WitnessReply | None:

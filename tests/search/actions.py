@@ -462,6 +462,16 @@ def set_promotability(node: Node, name: str) -> None:
         node.world.takeover_excuse = Excuse.NO_SUCCESSOR  # it steps down (O5)
 
 
+@process_action
+def give_verdict(node: Node) -> None:
+    """Let a node's probe find its peer's port closed, whether or not that peer runs."""
+    probe = node.core.probe
+    probe.on_connection_closed(node.now_ms)
+    if name := probe.start_due_probe(node.now_ms):
+        probe.on_refused(name)
+    node.tick(1)
+
+
 @action
 def set_takeover(node: Node, takeover_ms: int, *further_nodes: str) -> None:
     for name in (node.name, *further_nodes):

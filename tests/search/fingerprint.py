@@ -163,6 +163,7 @@ def _facts(node: Node) -> NodeFacts:
             core.leadership.promoted,
             bool(node.witness_reply),
             bool(node.delayed),
+            core.silence.down_peer is not None,
             _reads(node),
             _watches(node),
         )

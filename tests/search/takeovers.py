@@ -40,6 +40,8 @@ def takeover_game(world: World, rng: Random) -> Iterator[Action]:
         if rng.random() < 0.25:
             name = _likely_leader(nodes, rng).name
             yield rng.choice([("fill_disk", name), ("fill_disk", name), ("set_promotability", name, "REFUSED")])
+        if rng.random() < 0.25:
+            yield "give_verdict", rng.choice(nodes).name
         yield from _disturb(nodes, rng)
     yield "expect_takeover", _likely_leader(nodes, rng).name
 

@@ -55,6 +55,8 @@ def _basic(node: Node) -> Iterator[list[Action]]:
         yield [("demote", name)]
     if node.leads and node.core.takeover.is_interim:
         yield [("offer_before_exit", name)]
+    if node.core.environment.takeover_ms and (node.core.backup or node.leads):
+        yield [("give_verdict", name)]
     if node.query_ms is not None:
         yield [("answer_query", name, how) for how in ("answered", "answered", "answered", "failed")]
     if senders := [sender for sender, queue in node.inbox.items() if queue]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 # The role goes to the first peer that gets an offer, to the last one, back to the source, or away from a stopped node.
 KINDS = ("move", "diverted move", "aborted move", "standby")
-FAULTS = ("kill", "power loss", "cut link")
+FAULTS = ("kill", "power loss", "cut link", "false verdict")
 USUAL_STEPS = 20  # of a move among three nodes
 STEPS_MAX = 30  # no move has more
 ACTION_MS = 60  # between two of Pacemaker's actions
@@ -68,7 +68,7 @@ class Moves(Outages):
             self._fail(order[move.victim])
         sim.manager.is_busy = False
         # With one node in standby, the loss of another leaves no majority (Excuse.SECOND_FAULT).
-        if not (move.kind == "standby" and move.victim and move.fault != "kill"):
+        if not (move.kind == "standby" and move.victim and move.fault in ("power loss", "cut link")):
             self._must_write(f"after {move}")
         sim.in_standby = ""
         self._recover()
@@ -123,10 +123,12 @@ class Moves(Outages):
     def _fail(self, victim: Node) -> None:
         sim = self._sim
         if self._move.fault == "kill":
-            sim.count("kill")
-            victim.crash()
+            self._strike(victim, "killed daemon", NEVER)
             self._wait(RESTART_MS)
             victim.start()
+            return
+        if self._move.fault == "false verdict":
+            self._wait(sim.kernels.lie(victim))
             return
         self._strike(victim, self._move.fault, NEVER)
         if len(sim.nodes) == 2 and not sim.in_standby:

@@ -25,7 +25,7 @@ SETTLE_MS = 1_500  # for the scores
 DELAY_MS_MAX = 30_000  # of a DC that waits for another resource, or of a first fence device that hangs
 TCP_WINDOW_MS = 400  # without acknowledgments, a connection soon stops sending
 TRANSIENT_FAULTS = ("stall", "cut link", "isolation", "receives nothing")
-LASTING_FAULTS = ("power loss", *TRANSIENT_FAULTS)
+LASTING_FAULTS = ("power loss", "killed daemon", *TRANSIENT_FAULTS)
 
 
 class InformedClient(Client):
@@ -80,6 +80,10 @@ class Outages:
             self._wait(duration_ms)
             sim.faults.heal(victim.name)
             self._await_next_fault(victim)
+        if rng.random() < 0.3:
+            self._wait(sim.kernels.lie(rng.choice(sim.nodes)))
+            self._must_write("after a false verdict")
+            self._await_next_fault(victim)
         fault = rng.choice(LASTING_FAULTS)
         self._strike(victim, fault, NEVER)
         self._must_write(f"after the fault '{fault}' of {victim.name}")
@@ -94,7 +98,8 @@ class Outages:
         sim = self._sim
         sim.count(fault)
         sim.note(victim.name, fault)
-        if fault == "power loss":
+        if fault in ("power loss", "killed daemon"):
+            sim.kernels.has_power[victim.name] = fault == "killed daemon"
             victim.crash()
         elif fault == "stall":
             victim.paused_until_ms = sim.now + duration_ms

@@ -22,6 +22,7 @@ from simulator.disk import Disk
 from simulator.moves import Move, Moves
 from simulator.node import TICK_MS, Node
 from simulator.outages import InformedClients, Outages
+from simulator.probes import FALSE_VERDICT, VERDICT, Kernels
 from simulator.profiles import Profile
 from simulator.simulation import PAIR_WITHIN_TICKS, Outcome, Simulation
 from simulator.witness import WitnessedInvariants, Witnesses
@@ -47,6 +48,7 @@ class SetupRun(Simulation):
         super().__init__(seed, trace, profile._replace(sizes=(setup.nodes,), sequences=0.0))
         self.setup, self.witnesses = setup, Witnesses()
         self._witness = self.witnesses.add() if setup.has_witness else NO_WITNESS
+        self.kernels = Kernels(self)
         self._states: dict[str, RoleState] = {}
         self._banned = self._without_parameter = ""  # node names
         self.in_standby = ""
@@ -58,6 +60,8 @@ class SetupRun(Simulation):
         super()._begin()
         self._step()
         self.after(1_500, self._disturb)
+        if self.setup.has_takeover:
+            self.after(2_000, self.kernels.lie_at_random)
 
     def _disturb(self) -> None:
         """Silence the primary for longer than the usual faults do, often while Pacemaker is busy."""
@@ -98,6 +102,7 @@ class SetupRun(Simulation):
 
     def _step(self) -> None:
         self.after(STEP_MS, self._step)
+        self.kernels.notice_exits()
         for node in self.nodes:
             if not node.up or node.frozen or node.paused_until_ms > self.now:
                 continue
@@ -111,6 +116,7 @@ class SetupRun(Simulation):
             if state is not self._states.get(node.name) and state in COUNTED_STATES:
                 self.count(COUNTED_STATES[state])
             self._states[node.name] = state
+            self.kernels.step(node)
             if call := node.running.witness.start_due_call(node.now):
                 self.after(self._witness_delay_ms(), self._execute, node, node.incarnation, call)
             if node.running.handover.start_due_query():
@@ -135,7 +141,7 @@ class SetupRun(Simulation):
     def _execute(self, node: Node, incarnation: int, call: WitnessCall) -> None:
         if (node.name, "witness") in self.network.cuts:
             return
-        reply = self.witnesses.execute(call)
+        reply = self.witnesses.execute(call)._replace(alone_ms=self.kernels.on_witness_call(node.name))
         if call.record and reply.record == call.record and unpack_record(call.record).claimant:
             self.count(CLAIM)
         if self.chaos and self.rng.random() < 0.05:
@@ -210,7 +216,7 @@ def _calmer(profile: Profile) -> Profile:
 
 def missing_events(setup: Setup, counts: Mapping[str, int]) -> list[str]:
     """Return what many runs of this setup must have exercised, but did not."""
-    expected = [*COUNTED_STATES.values()] if setup.has_takeover else []
+    expected = [*COUNTED_STATES.values(), VERDICT, FALSE_VERDICT] if setup.has_takeover else []
     if setup.has_witness:
         expected.append(CLAIM)
     return [event for event in expected if not counts.get(event)]

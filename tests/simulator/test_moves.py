@@ -1,4 +1,4 @@
-"""A kill, a power loss and a cut link at each step of a planned move (protocol.md, H1 to H4)."""
+"""A kill, a power loss, a cut link and a false verdict at each step of a planned move (protocol.md, H1 to H4)."""
 
 import pytest
 from support.long import SEED, size

@@ -35,12 +35,25 @@ class Silence:
         self._promised_ms = now_ms  # when that last changed
         self.has_just_heard_primary = False  # between the last two ticks
         self._exited_stores: set[str] = set()  # the peers whose last message was a goodbye
+        self.down_peer: Member | None = None  # the subject of a verdict (probe.py)
 
     @property
     def _takeover_ms(self) -> int:
         return self._local.environment.takeover_ms
 
+    @property
+    def longest_wait_ms(self) -> int:
+        """The longest silence that any rule of the takeover asks for."""
+        return 2 * self._takeover_ms
+
+    def credit_ms(self, peer: Member) -> int:
+        """Return how much to add to a peer's silence, so that no rule waits for a peer that is down (O16)."""
+        return self.longest_wait_ms if peer == self.down_peer else 0
+
     # --- Observations ---
+
+    def set_down_peer(self, peer: Member | None) -> None:
+        self.down_peer = peer
 
     def tick(self, primary: Primary | None, backup: Backup | None, now_ms: int) -> None:
         """Record whom this node hears, and whether it has stalled or voted."""
@@ -114,7 +127,8 @@ class Silence:
         return {
             peer.member.node
             for store, peer in self._peers.known.items()
-            if store not in self._exited_stores and 0 <= now_ms - peer.polled_ms - self._takeover_ms < LOSS_NOTICED_MS
+            if store not in self._exited_stores
+            and 0 <= now_ms - peer.polled_ms + self.credit_ms(peer.member) - self._takeover_ms < LOSS_NOTICED_MS
         }
 
     def has_lost_quorum(self, now_ms: int) -> bool:
@@ -141,13 +155,15 @@ class Silence:
 
     def silent_ms(self, now_ms: int) -> int:
         """Return for how long this node has neither heard a primary nor voted. A candidate needs time, too."""
-        active_ms = max(self.heard_ms, self._promised_ms)
+        active_ms = self.heard_ms
         former = self._peers.known.get(self._last_primary.store)
         if former and former.reply.role != Role.BACKUP:
             active_ms = max(active_ms, former.polled_ms)
-        return now_ms - active_ms
+        return min(now_ms - active_ms + self.credit_ms(self._last_primary), now_ms - self._promised_ms)
 
     def describe(self, now_ms: int) -> str:
+        if self._last_primary == self.down_peer:
+            return f"{self._last_primary.node} is down"
         former = self._peers.known.get(self._last_primary.store)
         if former and former.reply.role != Role.BACKUP:
             return f"{former.member.node} has been silent for {now_ms - max(self.heard_ms, former.polled_ms)} ms"
@@ -158,11 +174,14 @@ class Silence:
 
     def is_leaderless(self, now_ms: int) -> bool:
         # Half of takeover_ms, so that the peers know it by the time at which they would take over.
-        return now_ms - self.heard_ms >= max(self._takeover_ms // 2, POLL_INTERVAL_MS)
+        limit_ms = max(self._takeover_ms // 2, POLL_INTERVAL_MS)
+        return now_ms - self.heard_ms + self.credit_ms(self._last_primary) >= limit_ms
 
     def recent_voters(self, now_ms: int) -> dict[str, Peer]:
         recent = self._peers.recent(now_ms, RECENT_REPLY_MS)
-        return {store: peer for store, peer in recent.items() if store in self._local.voters}
+        # The last reply of a primary that is down would hold a takeover up for as long as it counts as recent.
+        voters = self._local.voters
+        return {store: peer for store, peer in recent.items() if store in voters and peer.member != self.down_peer}
 
     def leaderless_voters(self, now_ms: int) -> dict[str, Peer]:
         recent = self.recent_voters(now_ms)

@@ -4,6 +4,7 @@ A backup node whose primary has fallen silent starts an election by itself, and 
 Pacemaker promotes a node. One of two members also drops a silent peer without proof of its termination.
 
     silence.py      how long the primary has been silent, and whether a fault is the cause
+    probe.py        whether a silent peer is down, so that nobody need wait for it (O16)
     takeover.py     whether the takeover is in effect, what the peers learn of it, and when to drop the other of two
     turn.py         which node tries first
     lent_role.py    how the promoted node that an interim primary has superseded gets its role back
@@ -91,10 +92,12 @@ class Takeover:
             return False  # there is no witness, or the peer has never replied to this process
         if self._gate.has_peer_announced(TakeoverFlag.FENCING_DUE, now_ms):
             return False  # this node is about to be turned off, and its claim would lock the survivor out (O10)
+        credit_ms = self._silence.credit_ms(peer.member)
         # The peer was alive at `peer.polled_ms`, when this node sent the last status request that it has answered.
         if primary is None:
             # A backup waits longer than takeover_ms, so that a primary that is still alive is first at the witness.
-            return now_ms - max(self._silence.heard_ms, peer.polled_ms) >= self._silence.required_silence_ms
+            silent_ms = now_ms - max(self._silence.heard_ms, peer.polled_ms)
+            return silent_ms + credit_ms >= self._silence.required_silence_ms
         if self._probation.is_member_holding_writes_up(now_ms):
             return True  # its replies to polls do not help the writes that wait (O14)
         # A primary counts the silence only since its own last stall, during which it sent the peer nothing to answer.
@@ -102,7 +105,7 @@ class Takeover:
         heard_ms = max(primary.last_ack_ms(peer.member.store), peer.polled_ms, self._silence.running_since_ms)
         # A primary without disk space waits longer, so that a peer that could write is first at the witness.
         limit_ms = 2 * self._takeover_ms if only_peer_has_space(self._local, peer.reply) else self._takeover_ms
-        return now_ms - heard_ms >= limit_ms + self._probation.successor_allowance_ms(now_ms)
+        return now_ms - heard_ms + credit_ms >= limit_ms + self._probation.successor_allowance_ms(now_ms)
 
     def is_near(self, now_ms: int) -> bool:
         """Return whether the primary has been silent for half of the time after which this node would take over."""
@@ -122,7 +125,7 @@ class Takeover:
         flags = TakeoverFlag.INTERIM if self.is_interim else TakeoverFlag(0)
         if not self._takeover_ms:  # takeovers are disabled
             return flags
-        flags |= TakeoverFlag.ENABLED | self._gate.flags(now_ms)
+        flags |= TakeoverFlag.ENABLED | TakeoverFlag.PROBES | self._gate.flags(now_ms)
         if score is not None and environment.promotability is Promotability.ALLOWED:
             flags |= TakeoverFlag.WILLING  # Pacemaker would promote it
         may_give_pre_vote = state.phase is Phase.FOLLOWING or state is RoleState.INTERIM_PRE_CANDIDATE

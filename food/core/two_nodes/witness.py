@@ -51,6 +51,11 @@ class Witness:
         self._error: str | None = None  # why the last call failed; "" if it succeeded, None before the first
         self._call: WitnessCall | None = None  # the call in progress
         self._called_ms: int | None = None  # when the last call began
+        self._scheduled_ms: int | None = None  # the same, without the reads that `request_read` has added
+        self._is_read_requested = False
+        self._is_extra_read = False  # the last call is such a read
+        # When the last call with a reply began, and for how long the witness had then heard no other node (O16).
+        self.last_solitude = 0, 0
         self._call_count = 0
         self._wants_claim = False  # this member leads or campaigns, and its peer seems to be gone
         self._is_serving = False  # it is the primary
@@ -325,7 +330,12 @@ class Witness:
         self._error = None
         self._call = None
         self._called_ms = None
+        self._scheduled_ms = None
         self._history = RecordHistory()
+
+    def request_read(self) -> None:
+        """Call the witness as soon as possible, to show it that this node runs, and to learn whether the peer does."""
+        self._is_read_requested = True
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
@@ -339,8 +349,15 @@ class Witness:
             interval_ms = RETRY_MS if record else EMPTY_CALL_INTERVAL_MS
         else:
             return None
-        if self._called_ms is not None and now_ms - self._called_ms < interval_ms:
+        if self._scheduled_ms is None or now_ms - self._scheduled_ms >= interval_ms:
+            self._scheduled_ms = now_ms
+            self._is_extra_read = False
+        elif self._is_read_requested:
+            record = None  # a write would wait for the witness's disk
+            self._is_extra_read = True
+        else:
             return None
+        self._is_read_requested = False
         self._call_count = self._call_count + 1
         self._called_ms = now_ms
         self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
@@ -396,8 +413,10 @@ class Witness:
         self._call = None
         self._error = reply.error
         self._has_contact = self._wants_claim and not reply.error
+        self.last_solitude = self._called_ms, reply.alone_ms
         if not reply.error:
-            self._count_unchanged_read(reply.revision)
+            if not self._is_extra_read:  # those follow each other faster than a primary writes
+                self._count_unchanged_read(reply.revision)
             self._update_record(parse_record(reply.record), reply.revision)
 
     def _count_unchanged_read(self, revision: int) -> None:

@@ -60,6 +60,7 @@ class ClusterStatusPoller:
         self.question: Question | None = None  # for the scheduler, in the poll that was started last
         self._asked_scenario: Scenario | None = None  # the last one since this node became a backup with a score
         self._is_poll_running = False
+        self._has_poll_failed = False  # fast polling may be what overloads the machine
         self._was_takeover_near = False
 
     def start_poll_if_due(self, now_ms: int) -> bool:
@@ -119,6 +120,8 @@ class ClusterStatusPoller:
             return FAST_INTERVAL_MS  # it must stop serving within seconds of a change in the configuration
         if replica.environment.takeover_ms and leadership_question(replica, now_ms)["scenario"] != self._asked_scenario:
             return TAKEOVER_INTERVAL_MS
+        if replica.environment.takeover_ms and self.outlook.has_unseen_activity and not self._has_poll_failed:
+            return FAST_INTERVAL_MS  # until the next answer, a takeover has to wait for the timers (protocol.md, O16)
         starts = self._no_primary_since_ms, self._blocked_since_ms
         is_urgent = any(since is not None and now_ms - since < FAST_POLLING_MS for since in starts)
         return FAST_INTERVAL_MS if is_urgent else IDLE_INTERVAL_MS
@@ -132,6 +135,7 @@ class ClusterStatusPoller:
         node = self._replica.local.member.node
         self._polled_ms = now_ms
         self._is_poll_running = False
+        self._has_poll_failed = status is None or "scheduler_error" in status
         self.outlook.on_status(status, now_ms)
         if status and (plan := status.get("plan")):
             self._health.timeline.on_reasons(plan.get("reasons", {}), now_ms)

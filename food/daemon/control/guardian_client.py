@@ -172,8 +172,11 @@ class GuardianClient:
         self.health.stranded_followers = poller.outlook.stranded_followers(now_ms)
         environment = self._replica.environment
         promotability = poller.outlook.promotability(now_ms) if self.is_adopted else Promotability.UNKNOWN
-        if promotability is not environment.promotability:
-            self._replica.environment = environment._replace(promotability=promotability)
+        outdated_ms = poller.outlook.outdated_ms
+        if promotability is not environment.promotability or outdated_ms != environment.promotability_outdated_ms:
+            self._replica.environment = environment._replace(
+                promotability=promotability, promotability_outdated_ms=outdated_ms
+            )
         self.health.unpromoted, self.health.unfenced = poller.unpromoted, poller.unfenced
 
     def _pending_restart_blocker(self) -> Condition | None:

@@ -133,6 +133,21 @@ class PromotionOutlook:
         self._failures = 0  # in a row
         self._error = ""
         self._has_epoch_ended = False  # at the last tick
+        self._is_watching = False  # the guardian would learn from Corosync of a change of the CIB
+        self._activity_ms = now_ms  # when it last did
+        self.outdated_ms: int | None = now_ms  # since when the CIB may have differed from the last answer's
+
+    def on_activity(self, is_watching: bool, now_ms: int) -> None:
+        """Record that the CIB may have changed, and whether the guardian would report the next change, too."""
+        self._is_watching = is_watching
+        self._activity_ms = now_ms
+        if self.outdated_ms is None:
+            self.outdated_ms = now_ms
+
+    @property
+    def has_unseen_activity(self) -> bool:
+        """Whether a new answer would be current, although the last one is not."""
+        return self._is_watching and self.outdated_ms is not None
 
     def tick(self, is_eligible: bool, now_ms: int) -> None:
         """Forget what no longer applies. `is_eligible` says whether this node has a reason to ask the scheduler."""
@@ -176,6 +191,8 @@ class PromotionOutlook:
             return
         self._is_promoted = _has_node(plan["promoted"], replica.local.member.node) if plan else None
         self._answered_ms = now_ms
+        is_current = self._is_watching and self._activity_ms < question["asked_ms"]
+        self.outdated_ms = None if is_current else question["asked_ms"]
         if not status["busy"]:
             self._idle_ms = now_ms
         # During a transition, a follower may only be waiting for another action. But a cluster can stay busy for good.

@@ -140,7 +140,6 @@ class Transport:
         self.reply_backlog = ReplyBacklog(budget.replies)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_MEMORY_DIVISOR // FRAME_BYTES_MAX))
         self.connections_max = memory.connections_max(budget.memory)
-        self._client_listener: Listener | None = None
         self._broadcast_count = 0  # messages sent on the PUB socket
         self._large_frames: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")
@@ -159,6 +158,8 @@ class Transport:
         self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
         self._address_in_use: dict[str, str] = {}  # by node: the link on which messages are sent to it
         self._handshakes_retried_ms = 0
+        # By address. They outlast a change of keys, because a peer would take a refused probe for this daemon's exit.
+        self._log_listeners: dict[str, sockets.socket] = {}
         # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
         self.authenticator = Authenticator(self._context)
         self._add_to_epoll(self.authenticator.zap)
@@ -198,21 +199,17 @@ class Transport:
         if self._node_keys:
             encrypt_connection(self.published, self._node_keys)
         self._subscription_events = SocketMonitor(self._context, self.published, FAILED_PROTOCOL | FAILED_AUTH)
-        for socket, domain, port_name in (
-            (self._publisher, PEERS, "log port"),
-            (self.peers, PEERS, "peers' port"),
-            (self.clients, CLIENTS, "clients' port"),
-        ):
-            if keys:
+        if keys:
+            for socket, domain in ((self._publisher, PEERS), (self.peers, PEERS), (self.clients, CLIENTS)):
                 encrypt_listener(socket, keys, domain)
-            admits = self._admits if socket is self.clients else None
-            listener = Listener(port_name, keys is not None, admits, self._base_port + 2)
-            self._add_to_epoll(self.authenticator.watch(socket, listener))
-            if socket is self.clients:
-                self._client_listener = listener
+        # The log port is not watched, because probes look like failed handshakes. A wrong key shows on the peers' port.
+        self._peer_listener = Listener("peers' port", keys is not None, None, self._base_port + 1)
+        self._client_listener = Listener("clients' port", keys is not None, self._admits, self._base_port + 2)
+        self._add_to_epoll(self.authenticator.watch(self.peers, self._peer_listener))
+        self._add_to_epoll(self.authenticator.watch(self.clients, self._client_listener))
         for address in self._links if self._has_peers else ():
+            self._bind_tcp(self.peers, address, self._base_port + 1)  # first, because it needs the address to exist
             self._bind_tcp(self._publisher, address, self._base_port)
-            self._bind_tcp(self.peers, address, self._base_port + 1)
         for address in self._own_addresses:
             self._bind_tcp(self.clients, address, self._base_port + 2)
         for socket in (self.published, self.peers, self.clients):
@@ -230,7 +227,16 @@ class Transport:
     @property
     def client_count(self) -> int:
         """The number of connections to the client port."""
-        return self._client_listener.open_count if self._client_listener else 0
+        return self._client_listener.open_count
+
+    @property
+    def peer_connection_count(self) -> int:
+        """The number of connections to the peers' port."""
+        return self._peer_listener.open_count
+
+    def log_addresses(self, node: str) -> list[tuple[str, int]]:
+        """Return the address and number of the node's log port on each link."""
+        return [(address, self._base_port) for address in self._peer_links.get(node, ())]
 
     def _admits(self, address: str, connections: int) -> bool:
         """Return whether to accept a new client connection from `address`, given the number that are open.
@@ -293,8 +299,8 @@ class Transport:
         deadline = time.monotonic() + BIND_TIMEOUT_S
         while True:
             try:
-                if len(self._links) > 1:
-                    _bind_nonlocal(socket, address, port)  # the interface of one of them may be down
+                if len(self._links) > 1 or socket is self._publisher:
+                    self._bind_nonlocal(socket, address, port)  # the interface of one link may be down
                 else:
                     socket.setsockopt(zmq.IPV6, int(":" in address))
                     socket.bind(f"tcp://{_bracketed(address)}:{port}")
@@ -303,6 +309,23 @@ class Transport:
                 if time.monotonic() >= deadline or error.errno not in (zmq.EADDRINUSE, zmq.EADDRNOTAVAIL):
                     raise CannotListen(_bind_error(address, port, error)) from None
                 time.sleep(0.05)
+
+    def _bind_nonlocal(self, socket: zmq.Socket[bytes], address: str, port: int) -> None:
+        """Bind to an address that this machine may not have yet, such as a virtual IP.
+
+        ZeroMQ has no such option, but accepts a listening socket that was created with it.
+        """
+        is_log_port = socket is self._publisher
+        if is_log_port and address not in self._log_listeners:
+            self._log_listeners[address] = _listen_nonlocal(address, port)
+        with self._log_listeners[address].dup() if is_log_port else _listen_nonlocal(address, port) as listener:
+            socket.setsockopt(zmq.IPV6, int(":" in address))
+            socket.setsockopt(zmq.USE_FD, listener.fileno())
+            try:
+                socket.bind(f"tcp://{_bracketed(address)}:{port}")
+                listener.detach()  # ZeroMQ closes it
+            finally:
+                socket.setsockopt(zmq.USE_FD, -1)
 
     def _bind_ipc(self, socket: zmq.Socket[bytes], path: Path, mode: int) -> None:
         try:
@@ -326,7 +349,7 @@ class Transport:
             unbound = (self._publisher, self.peers) if serves_clients else (self._publisher, self.peers, self.clients)
             try:
                 for port, socket in enumerate(unbound, self._base_port):  # the sockets have consecutive ports
-                    _bind_nonlocal(socket, link, port)
+                    self._bind_nonlocal(socket, link, port)
             except (zmq.ZMQError, OSError) as error:
                 errors.append(_bind_error(link, port, error))
                 continue
@@ -356,7 +379,7 @@ class Transport:
             self._client_addresses.discard(address)
         for address in sorted(additional - self._client_addresses):
             try:
-                _bind_nonlocal(self.clients, address, port)
+                self._bind_nonlocal(self.clients, address, port)
                 self._client_addresses.add(address)
             except (zmq.ZMQError, OSError) as error:
                 errors.append(_bind_error(address, port, error))
@@ -596,6 +619,8 @@ class Transport:
     def close(self) -> None:
         """Close all sockets, waiting briefly for the last messages to peers to be sent."""
         self._epoll.close()
+        for listener in self._log_listeners.values():
+            listener.close()
         self.gateway.close()
         self.monitor.close()
         for dealer, _ in self._dealers.values():
@@ -616,11 +641,8 @@ def _start_tracker_thread() -> None:
         threading.stack_size(default_size)
 
 
-def _bind_nonlocal(socket: zmq.Socket[bytes], address: str, port: int) -> None:
-    """Bind to an address that this machine may not have yet, such as a virtual IP (IP_FREEBIND).
-
-    ZeroMQ has no such option, but accepts a listening socket that was created with it.
-    """
+def _listen_nonlocal(address: str, port: int) -> sockets.socket:
+    """Return a non-blocking socket that listens on an address even if this machine does not have it (IP_FREEBIND)."""
     is_ipv6 = ":" in address
     with sockets.socket(sockets.AF_INET6 if is_ipv6 else sockets.AF_INET, sockets.SOCK_STREAM) as listener:
         listener.setsockopt(sockets.SOL_SOCKET, sockets.SO_REUSEADDR, 1)
@@ -631,13 +653,7 @@ def _bind_nonlocal(socket: zmq.Socket[bytes], address: str, port: int) -> None:
         listener.bind((address, port))
         listener.listen(BACKLOG)
         listener.setblocking(False)
-        socket.setsockopt(zmq.IPV6, int(is_ipv6))
-        socket.setsockopt(zmq.USE_FD, listener.fileno())
-        try:
-            socket.bind(f"tcp://{_bracketed(address)}:{port}")
-            listener.detach()  # ZeroMQ closes it
-        finally:
-            socket.setsockopt(zmq.USE_FD, -1)
+        return listener.dup()
 
 
 def _connect_tcp(socket: zmq.Socket[bytes], address: str, port: int) -> None:

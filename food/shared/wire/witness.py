@@ -43,6 +43,7 @@ class WitnessReply(NamedTuple):
     record: bytes | None = None  # None if it is missing, or if the call failed
     revision: int = 0
     error: str = ""  # for operators; a call that failed may still take effect
+    alone_ms: int = 0  # before a read, the cluster had made no call on another connection for this long; 0 if unknown
 
 
 def pack_record(record: Record) -> bytes:

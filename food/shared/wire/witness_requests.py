@@ -6,6 +6,7 @@ nothing. So a cluster can store nothing at the witness but its record, and that 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from food.shared.wire.codec import InvalidFrame, pack, short_repr, unpack
@@ -16,6 +17,7 @@ RECORD_PREFIX = b"record/"  # followed by the witness ID
 RECORD_BYTES_MAX = 1_024
 FRAME_BYTES_MAX = 4 * RECORD_BYTES_MAX
 ERROR_CHARS_MAX = 200
+ALONE = "alone"  # the frame [call's number, ALONE, `WitnessReply.alone_ms`] precedes the reply to a read
 
 
 def record_key(witness_id: str) -> bytes:
@@ -46,6 +48,15 @@ def is_witness_call(kind: Any, body: Any) -> bool:
         case [_, _, _, _, [[_, _, int(revision), bytes(key)], _], [[_, _, bytes(record), _], _], _]:
             return len(record) <= RECORD_BYTES_MAX and body == _compare_and_set(key, revision, record)
     return False
+
+
+def parse_alone_ms(frame: bytes, number: int) -> int | None:
+    """Return the time in an ALONE frame for the call with this number, or None for any other frame."""
+    with suppress(InvalidFrame):
+        match unpack(frame, FRAME_BYTES_MAX):
+            case [call, kind, int(alone_ms)] if (call, kind) == (number, ALONE):
+                return alone_ms
+    return None
 
 
 def parse_reply(frame: bytes) -> WitnessReply | None:

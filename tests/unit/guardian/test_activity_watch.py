@@ -13,7 +13,8 @@ from food.guardian.controllers.quiet_period import SETTLE_S, QuietPeriod
 class Watched:
     def __init__(self):
         self.now, self.quiet, self.poller = 0.0, QuietPeriod(), select.poll()
-        self.watch = ActivityWatch(self.quiet, self.poller, self.now)
+        self.reports = []
+        self.watch = ActivityWatch(self.quiet, self.poller, self.reports.append, self.now)
         self.wait(START_DELAY_S)
 
     def wait(self, seconds):
