@@ -15,6 +15,7 @@ from food.foodctl.interface import REFUSED
 
 TAKEOVER, NO_TAKEOVER = "takeover_ms=1000", "takeover_ms="
 BEGINS = "tries to become the interim primary"  # in food's log
+VERDICT = "peer down: "  # in food's log, before the node's name
 TAKES_ROLE = "handover: taking the role"  # in food's log
 SETUPS = ("three-nodes", "pair", "quorum-device")
 

@@ -7,8 +7,8 @@ import pytest
 from cluster import readme, recipes
 from cluster.deployment import ETCD_PORT
 from cluster.monitoring import wait_check
-from cluster.pairs import victim_and_survivor
-from cluster.takeovers import lose_primary_with_fencing_held, release_fencing
+from cluster.pairs import times_logged, victim_and_survivor
+from cluster.takeovers import VERDICT, lose_primary_with_fencing_held, release_fencing
 from support.etcd_judge import judge
 from support.load_process import EtcdLoadProcess
 from support.long import SEED
@@ -68,6 +68,12 @@ def test_the_backup_is_promoted_when_the_primarys_daemon_is_killed(ready_pair, l
         ready_pair.assert_died(victim, "killed by signal 9")
         ready_pair.wait(lambda: not ready_pair.wait_status(victim)["gateway_starting"], "the next gateway")
         assert ready_pair.wait_status(victim)["port_kept"]
+        ready_pair.wait_failover_ready()
+        # Its daemon is now the backup. If that is killed, a verdict ends the wait.
+        verdicts = times_logged(ready_pair, survivor, VERDICT + victim)
+        pid = ready_pair.kill(victim)
+        ready_pair.wait_restarted(victim, pid)
+        assert times_logged(ready_pair, survivor, VERDICT + victim) > verdicts
 
 
 def test_one_node_continues_and_the_other_is_fenced_when_the_link_is_cut(ready_pair, load):

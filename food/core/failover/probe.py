@@ -154,7 +154,11 @@ class PeerProbe:
             return
         if now_ms - self._heard_ms >= self._silence.longest_wait_ms:
             self._forget()
-        elif not self._silence.down_peer and self._may_probe(peer) and not self._may_be_banned():
+        elif self._silence.down_peer:
+            return
+        elif self._watched(now_ms) != (peer, self._heard_ms):
+            self._forget()  # this node's role has changed
+        elif self._may_probe(peer) and not self._may_be_banned():
             self._give_verdict_if_due(peer, now_ms)
 
     def _may_be_banned(self) -> bool:

@@ -12,7 +12,7 @@ import zmq
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, eventually
-from support.witness import ADDRESS, Caller, WitnessHost
+from support.witness import ADDRESS, Caller, WitnessHost, now_ms
 
 from food.shared import witness_link
 from food.shared.security.curve import encrypt_connection
@@ -54,6 +54,12 @@ def test_a_cluster_can_only_compare_and_set_its_own_record_which_survives_a_cras
         claimed = call.until_answered(pack_record(CLAIM), empty.revision)
         assert (empty.record, claimed.record) == (b"", pack_record(CLAIM))
         assert call.until_answered(b"late", empty.revision)[1:] == claimed[1:]
+
+        eventually("the witness says for how long it has heard no other node", lambda: call().alone_ms > 50)
+        began_ms = now_ms()
+        with Caller(own) as peer:
+            peer.until_answered()
+        assert call.until_answered().alone_ms <= now_ms() - began_ms + 1
 
         key, revision = record_key(own.id), claimed.revision
         foreign = [pack_call(WitnessCall(1, other.id, record, revision + 1)) for record in (None, b"x")]

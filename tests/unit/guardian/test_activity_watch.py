@@ -68,6 +68,9 @@ def test_each_pause_in_the_output_is_a_quiet_period(start, tmp_path):
     assert not watched.wait(PAUSE_S / 2).is_quiet
     assert watched.wait(PAUSE_S / 2).is_quiet
     assert watched.pid == pid
+    watched.watch._task.kill()
+    watched.reap()
+    assert watched.reports == [True, True, False]
 
 
 def test_the_tools_exit_ends_the_quiet_period(start):

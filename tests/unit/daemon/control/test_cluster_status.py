@@ -386,3 +386,23 @@ def test_an_isolated_primary_withdraws_its_score_only_for_an_interim_primary_tha
     assert watched.run(A_WHILE_MS, IDLE | {"plan": plan})
     assert watched.surveys.question["scenario"] == {"scores": {"n1": BARRED}}
     assert watched.node.running.desired_score.score == score
+
+
+def test_an_answer_is_current_only_while_corosync_would_report_a_change_and_has_reported_none() -> None:
+    watched = with_takeover()
+    outlook = watched.surveys.outlook
+    assert watched.run(1_000, PROMOTES) == 1 and outlook.outdated_ms == watched.surveys.question["asked_ms"]
+    assert watched.run(FAST_INTERVAL_MS, PROMOTES) == 0, "no answer could be current"
+    outlook.on_activity(True, watched.node.now)
+    assert watched.run(250, PROMOTES) == 1 and outlook.outdated_ms is None
+
+    outlook.on_activity(True, banned_ms := watched.node.now)
+    watched.run(250, REFUSES)
+    outlook.on_activity(True, watched.node.now)
+    assert outlook.outdated_ms == banned_ms
+    assert watched.run(FAST_INTERVAL_MS, REFUSES) == 1 and promotability(watched) is Promotability.UNKNOWN
+
+    outlook.on_activity(True, watched.node.now)  # during a poll
+    watched.surveys.on_result(PROMOTES | {"question": watched.surveys.question}, watched.node.now)
+    assert outlook.outdated_ms == watched.surveys.question["asked_ms"]
+    assert watched.run(2 * FAST_INTERVAL_MS, None) == 1, "a failed poll is not repeated early"

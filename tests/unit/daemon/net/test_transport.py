@@ -107,7 +107,7 @@ ELSEWHERE = "192.0.2.7"  # reserved for documentation; some virtual machines use
 def test_an_address_that_is_not_ours_is_named_with_the_remedy(run_dir: Path) -> None:
     with pytest.raises(CannotListen) as caught:
         Transport(ELSEWHERE, PORT, run_dir, keys=KEYS)
-    assert f"{ELSEWHERE}:{PORT}" in str(caught.value)
+    assert f"{ELSEWHERE}:{PORT + 1}" in str(caught.value)
     assert "`address`" in str(caught.value)
 
 
