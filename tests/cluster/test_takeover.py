@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from cluster import takeovers
 from cluster.operations import CLONE, RESOURCE, assert_clean
-from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, wait_served
+from cluster.pairs import BLOCKED_WRITES_S, FENCE_CALLS, times_logged, victim_and_survivor, wait_served
 from cluster.takeovers import (
     BEGINS,
     TAKEOVER,
+    VERDICT,
     lose_primary_with_fencing_held,
     release_fencing,
     wait_takeover_ready,
@@ -26,6 +27,7 @@ from food.core.failover.lent_role import FALSE_ALARMS_MAX
 pytestmark = pytest.mark.cluster
 
 DROPS = "continuing ALONE"  # in food's log
+HOOKS = ("input", "output")  # of nftables
 QUIET_S = int(os.environ.get("FOOD_QUIET_S") or 120)
 
 only_pair = pytest.mark.parametrize("running", ["pair"], indirect=True, scope="module")
@@ -285,4 +287,38 @@ def test_steady_load_causes_no_takeover(ready):
     with ready.load(rate=20) as load:
         time.sleep(QUIET_S)
     assert counts() == before
+    assert_clean(load)
+
+
+def wait_quiet_cib(cluster):
+    """Wait until the CIB has not changed for so long that the backup nodes have the scheduler's answer for it."""
+
+    def is_quiet():
+        query = "cibadmin", "--query", "--no-children", "--xpath", "/cib"
+        before = cluster.operator(*query)
+        time.sleep(6)
+        return cluster.operator(*query) == before
+
+    cluster.wait(is_quiet, "a quiet CIB")
+
+
+@only_long
+@only_pair
+@pytest.mark.parametrize("role", ["primary", "backup"])
+def test_a_host_that_vanishes_briefly_gets_a_verdict_and_returns_without_any_action(ready, role):
+    primary = ready.primary()
+    victim, survivor = victim_and_survivor(ready, role)
+    chains = [f"chain {hook} {{ type filter hook {hook} priority 0; meta l4proto tcp drop; }}" for hook in HOOKS]
+    # With longer timers, only a verdict can end the wait, and a busy machine has time for it.
+    with ready.with_parameters(takeover_ms=4_000, isolation_ms=10_000), ready.load() as load:
+        wait_takeover_ready(ready)
+        wait_quiet_cib(ready)
+        mark, verdicts = ready.mark(), times_logged(ready, survivor, VERDICT + victim)
+        probations = times_logged(ready, primary, Code.PEER_ON_PROBATION.name.lower())
+        ready.sh(victim, f"nft 'table inet blip {{ {'; '.join(chains)}; }}'; sleep 2; nft delete table inet blip")
+        wait_served(ready, load)
+        ready.settle()
+        assert times_logged(ready, survivor, VERDICT + victim) > verdicts
+        assert times_logged(ready, primary, Code.PEER_ON_PROBATION.name.lower()) == probations
+        assert ready.on() == ready.hosts and not ready.actions(mark, "stop")
     assert_clean(load)

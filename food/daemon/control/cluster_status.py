@@ -34,6 +34,7 @@ IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm
 FAST_INTERVAL_MS = 2_000
 FAST_POLLING_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
 TAKEOVER_INTERVAL_MS = 500  # while the last answer is missing or refers to another scenario
+CALM_MS = 300  # without activity in Corosync, after which a new answer is likely to stay current
 
 
 class ClusterStatusPoller:
@@ -121,7 +122,9 @@ class ClusterStatusPoller:
         if replica.environment.takeover_ms and leadership_question(replica, now_ms)["scenario"] != self._asked_scenario:
             return TAKEOVER_INTERVAL_MS
         if replica.environment.takeover_ms and self.outlook.has_unseen_activity and not self._has_poll_failed:
-            return FAST_INTERVAL_MS  # until the next answer, a takeover has to wait for the timers (protocol.md, O16)
+            # Until the next answer, a takeover has to wait for the timers (protocol.md, O16).
+            has_calmed = now_ms - self.outlook.activity_ms >= CALM_MS
+            return TAKEOVER_INTERVAL_MS if has_calmed else FAST_INTERVAL_MS
         starts = self._no_primary_since_ms, self._blocked_since_ms
         is_urgent = any(since is not None and now_ms - since < FAST_POLLING_MS for since in starts)
         return FAST_INTERVAL_MS if is_urgent else IDLE_INTERVAL_MS

@@ -134,13 +134,13 @@ class PromotionOutlook:
         self._error = ""
         self._has_epoch_ended = False  # at the last tick
         self._is_watching = False  # the guardian would learn from Corosync of a change of the CIB
-        self._activity_ms = now_ms  # when it last did
+        self.activity_ms = now_ms  # when it last did
         self.outdated_ms: int | None = now_ms  # since when the CIB may have differed from the last answer's
 
     def on_activity(self, is_watching: bool, now_ms: int) -> None:
         """Record that the CIB may have changed, and whether the guardian would report the next change, too."""
         self._is_watching = is_watching
-        self._activity_ms = now_ms
+        self.activity_ms = now_ms
         if self.outdated_ms is None:
             self.outdated_ms = now_ms
 
@@ -191,7 +191,7 @@ class PromotionOutlook:
             return
         self._is_promoted = _has_node(plan["promoted"], replica.local.member.node) if plan else None
         self._answered_ms = now_ms
-        is_current = self._is_watching and self._activity_ms < question["asked_ms"]
+        is_current = self._is_watching and self.activity_ms < question["asked_ms"]
         self.outdated_ms = None if is_current else question["asked_ms"]
         if not status["busy"]:
             self._idle_ms = now_ms

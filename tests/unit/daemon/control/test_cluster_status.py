@@ -400,7 +400,7 @@ def test_an_answer_is_current_only_while_corosync_would_report_a_change_and_has_
     watched.run(250, REFUSES)
     outlook.on_activity(True, watched.node.now)
     assert outlook.outdated_ms == banned_ms
-    assert watched.run(FAST_INTERVAL_MS, REFUSES) == 1 and promotability(watched) is Promotability.UNKNOWN
+    assert watched.run(500, REFUSES) == 1 and promotability(watched) is Promotability.UNKNOWN
 
     outlook.on_activity(True, watched.node.now)  # during a poll
     watched.surveys.on_result(PROMOTES | {"question": watched.surveys.question}, watched.node.now)
