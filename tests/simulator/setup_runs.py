@@ -141,7 +141,10 @@ class SetupRun(Simulation):
     def _execute(self, node: Node, incarnation: int, call: WitnessCall) -> None:
         if (node.name, "witness") in self.network.cuts:
             return
-        reply = self.witnesses.execute(call)._replace(alone_ms=self.kernels.on_witness_call(node.name))
+        reply = self.witnesses.execute(call)
+        alone_ms = self.kernels.on_witness_call(node.name)
+        if call.asks_alone_ms and call.record is None:
+            reply = reply._replace(alone_ms=alone_ms)
         if call.record and reply.record == call.record and unpack_record(call.record).claimant:
             self.count(CLAIM)
         if self.chaos and self.rng.random() < 0.05:

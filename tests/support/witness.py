@@ -114,8 +114,8 @@ class Caller:
         self._link.close()
         self._context.term()
 
-    def __call__(self, record=None, revision=0):
-        reply = self._link.start(WitnessCall(next(self._numbers), self.file.id, record, revision), now_ms())
+    def __call__(self, record=None, revision=0, asks=False):
+        reply = self._link.start(WitnessCall(next(self._numbers), self.file.id, record, revision, asks), now_ms())
         while reply is None:
             select.select([self._link], [], [], max(0, self._link.deadline_ms - now_ms()) / 1000)
             reply = self._link.receive(now_ms())

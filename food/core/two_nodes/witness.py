@@ -357,10 +357,11 @@ class Witness:
             self._is_extra_read = True
         else:
             return None
-        self._is_read_requested = False
         self._call_count = self._call_count + 1
         self._called_ms = now_ms
-        self._call = WitnessCall(self._call_count, self._id, record and pack_record(record), self._revision)
+        packed = record and pack_record(record)
+        self._call = WitnessCall(self._call_count, self._id, packed, self._revision, self._is_read_requested)
+        self._is_read_requested = False
         return self._call
 
     def _first_record(self) -> Record | None:

@@ -34,6 +34,7 @@ class WitnessCall(NamedTuple):
     witness: str  # the ID of the witness that must answer
     record: bytes | None = None
     revision: int = 0  # write only if the stored record still has this modification revision
+    asks_alone_ms: bool = False  # the reply to this read is to have `alone_ms`
 
 
 class WitnessReply(NamedTuple):

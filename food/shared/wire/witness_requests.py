@@ -17,7 +17,10 @@ RECORD_PREFIX = b"record/"  # followed by the witness ID
 RECORD_BYTES_MAX = 1_024
 FRAME_BYTES_MAX = 4 * RECORD_BYTES_MAX
 ERROR_CHARS_MAX = 200
-ALONE = "alone"  # the frame [call's number, ALONE, `WitnessReply.alone_ms`] precedes the reply to a read
+# A read asks for `WitnessReply.alone_ms` by adding ASKS_ALONE to its number, which a witness of any release accepts.
+# The frame [that number, ALONE, alone_ms] then precedes the reply.
+ASKS_ALONE = 2**62
+ALONE = "alone"
 
 
 def record_key(witness_id: str) -> bytes:
@@ -27,7 +30,7 @@ def record_key(witness_id: str) -> bytes:
 def pack_call(call: WitnessCall) -> bytes:
     key = record_key(call.witness)
     if call.record is None:
-        return pack([call.number, "r", ["get", key]])
+        return pack([call.number + ASKS_ALONE * call.asks_alone_ms, "r", ["get", key]])
     return pack([call.number, "w", _compare_and_set(key, call.revision, call.record)])
 
 
@@ -54,7 +57,7 @@ def parse_alone_ms(frame: bytes, number: int) -> int | None:
     """Return the time in an ALONE frame for the call with this number, or None for any other frame."""
     with suppress(InvalidFrame):
         match unpack(frame, FRAME_BYTES_MAX):
-            case [call, kind, int(alone_ms)] if (call, kind) == (number, ALONE):
+            case [call, kind, int(alone_ms)] if (call, kind) == (number + ASKS_ALONE, ALONE):
                 return alone_ms
     return None
 
@@ -65,6 +68,9 @@ def parse_reply(frame: bytes) -> WitnessReply | None:
         reply = unpack(frame, FRAME_BYTES_MAX)
     except InvalidFrame:
         return None
+    match reply:
+        case [int(number), *rest] if number >= ASKS_ALONE:
+            reply = [number - ASKS_ALONE, *rest]
     match reply:
         case [int(number), 0, None | [int(), bool(), [*_, None]]]:
             return WitnessReply(number)

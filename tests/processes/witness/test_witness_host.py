@@ -55,11 +55,11 @@ def test_a_cluster_can_only_compare_and_set_its_own_record_which_survives_a_cras
         assert (empty.record, claimed.record) == (b"", pack_record(CLAIM))
         assert call.until_answered(b"late", empty.revision)[1:] == claimed[1:]
 
-        eventually("the witness says for how long it has heard no other node", lambda: call().alone_ms > 50)
+        eventually("the witness says for how long it has heard no other node", lambda: call(asks=True).alone_ms > 50)
         began_ms = now_ms()
         with Caller(own) as peer:
             peer.until_answered()
-        assert call.until_answered().alone_ms <= now_ms() - began_ms + 1
+        assert call(asks=True).alone_ms <= now_ms() - began_ms + 1
 
         key, revision = record_key(own.id), claimed.revision
         foreign = [pack_call(WitnessCall(1, other.id, record, revision + 1)) for record in (None, b"x")]

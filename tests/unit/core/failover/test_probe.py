@@ -78,7 +78,7 @@ class Hosts:
         self._called_ms[node.name] = sim.now
         self.writes += [sim.now] * bool(call.record)
         other_ms = max(at_ms for name, at_ms in self._called_ms.items() if name != node.name)
-        reply = sim.witnesses.execute(call)._replace(alone_ms=sim.now - other_ms)
+        reply = sim.witnesses.execute(call)._replace(alone_ms=(sim.now - other_ms) * call.asks_alone_ms)
         self._in_flight.append((sim.now + self.witness_delay_ms, node.running.witness.on_reply, (reply,)))
 
     def close_connections(self):
