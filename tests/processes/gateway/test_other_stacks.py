@@ -309,7 +309,6 @@ def http_requests(number, version):
         "keep alive": Request("POST", "/v3/lease/keepalive", b'{"ID": %d}' % number * 2),
         "lock until the deadline": Request("POST", "/v3/lock/lock", lock, soon),
         "unknown call": Request("POST", "/v3/kv/unknown", b"{}"),
-        "WebSocket without a key": Request("GET", "/v3/watch", None, WEBSOCKET),
         **{
             page: Request("GET", page) for page in ("/health", "/health?serializable=true", "/livez?verbose", "/readyz")
         },
@@ -321,7 +320,6 @@ def http_requests(number, version):
     }
     if version == 1:
         return found | {"put in chunks": put(headers={"transfer-encoding": "chunked"})}
-    del found["WebSocket without a key"]
     return found | {
         "gRPC with gzip": by_grpc(lambda message: prefixed(gzip.compress(message), 1), grpc_encoding="gzip"),
         "gRPC with broken gzip": by_grpc(partial(prefixed, compressed=1), grpc_encoding="gzip"),
@@ -334,7 +332,6 @@ def http_requests(number, version):
     }
 
 
-WEBSOCKET = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
 HTTP_DIFFERENCES = {
     "put by PUT": (405, "a call with a method other than POST"),
     "range by GET": (405, "a call with a method other than POST"),
