@@ -397,6 +397,18 @@ def encode_header(header: Message) -> bytes:
     return b"\x0a%c%b" % (len(packed), packed)
 
 
+def encode_renewal(response: Message) -> bytes:
+    """Encode a LeaseKeepAliveResponse as protobuf.
+
+    The bytes equal those from the generic encoder. This is special-cased for speed: a stream may have thousands.
+    """
+    lease_id, ttl_s = response["ID"], response["TTL"]
+    if not (lease_id and ttl_s):  # defaults are not sent
+        return encode(SCHEMAS["LeaseKeepAliveResponse"], response)
+    packed = _header(**response["header"])
+    return b"\x0a%c%b\x10%b\x18%b" % (len(packed), packed, _varint(lease_id), _varint(ttl_s))
+
+
 def encode_event(row: Row, previous: Row | None) -> bytes:
     """Encode one of a WatchResponse's `events` as a protobuf field. A row without a value stands for a deletion.
 

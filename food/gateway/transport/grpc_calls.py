@@ -37,7 +37,7 @@ from food.gateway.proto.errors import (
     error_for_client,
     refuse_if,
 )
-from food.gateway.proto.messages import InvalidMessage, Message, Schema, decode, encode
+from food.gateway.proto.messages import InvalidMessage, Message, Schema, decode, encode, encode_renewal
 from food.gateway.scheduler import TAKEN_REQUEST_BYTES_MAX, Slot
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, HEADERS, frame
@@ -466,7 +466,7 @@ def _encoder_for(schema: Schema) -> Callable[[Message], bytes | Parts]:
             return response.protobuf()
         return Parts(*response.protobuf_parts())
 
-    return encode_response
+    return encode_renewal if schema.name == "LeaseKeepAliveResponse" else encode_response
 
 
 def _decode_in_turn(method: Method, data: bytes, begin: int, slot: Slot) -> Awaitable[Message]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from itertools import product
 from random import Random
 
 import pytest
@@ -15,7 +16,7 @@ from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Api, Services
 from food.gateway.proto.errors import DENIED, INTERNAL, NO_LEADER, PERMISSION_DENIED, EtcdError, refuse_if
-from food.gateway.proto.messages import SCHEMAS, decode, encode
+from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_renewal
 from food.gateway.services import leases
 from food.gateway.transport import frames
 from food.gateway.transport.frames import frame
@@ -35,6 +36,13 @@ def test_time_elapsed_before_response_is_subtracted_from_ttl(
         assert (await renew_once(services.leases, 7))["TTL"] == ttl_s
 
     served(renew)()
+
+
+def test_the_special_encoding_of_a_renewal_equals_the_generic_one():
+    header = {"cluster_id": 2**64 - 1, "member_id": 1, "revision": 300, "raft_term": 2}
+    for lease_id, ttl_s in product((0, 1, 128, -1, -(2**63), 2**63 - 1), (0, 15, leases.TTL_S_MAX)):
+        response = {"header": header, "ID": lease_id, "TTL": ttl_s}
+        assert encode_renewal(response) == encode(SCHEMAS["LeaseKeepAliveResponse"], response)
 
 
 class RenewalStream:
