@@ -71,7 +71,7 @@ class Instance(Guardian):
         self.reconciler.watchdog.set_start_timeout(2 * sim.timeout_s)
         self.cli_runner = Runner(sim, name, self.reconciler)
         self.files = Files()
-        self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = NOTHING
+        self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = self.signals = NOTHING
         self.reloader = self.logger = self.activity_watch = self.drill_watch = self.fencing_watch = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING

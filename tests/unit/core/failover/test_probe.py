@@ -5,6 +5,7 @@ from unittest.mock import patch
 import pytest
 from simulator.scripted import bootstrapped
 from simulator.witness import witnessed_pair
+from support.marks import plain_cases
 
 from food.core.environment import Promotability
 from food.core.failover.probe import CLOSED_WITHIN_MS, CLOSING_INTERVAL_MS, CLOSING_MS, QUIET_MS
@@ -125,6 +126,7 @@ def test_a_verdict_ends_the_wait(size, victim, survivor, fault, within_ms):
     assert hosts.takes_write(survivor) and hosts.sim.replica(survivor).silence.down_peer is None
 
 
+@plain_cases(1)
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 def test_a_stalled_daemon_gets_all_of_its_time(victim):
     hosts = Hosts()
@@ -136,8 +138,9 @@ def test_a_stalled_daemon_gets_all_of_its_time(victim):
     assert hosts.probe_count and not hosts.verdicts and hosts.takes_write("n1")
 
 
-@pytest.mark.parametrize("witness_delay_ms", [0, 100])
-@pytest.mark.parametrize("refusing", [set(), {"n1", "n2"}], ids=["drop", "reject"])
+@plain_cases(1)
+@pytest.mark.parametrize("witness_delay_ms", [100, 0])
+@pytest.mark.parametrize("refusing", [{"n1", "n2"}, set()], ids=["reject", "drop"])
 def test_a_cut_link_brings_no_verdict_and_moves_no_role(witness_delay_ms, refusing):
     hosts = Hosts()
     hosts.witness_delay_ms, hosts.refusing = witness_delay_ms, refusing
@@ -254,3 +257,12 @@ def test_only_the_probed_node_can_cause_or_end_a_verdict():
     assert n2.silence.down_peer.node == "n1"
     n2.probe.on_accepted("n1")
     assert n2.silence.down_peer is None
+
+
+def test_the_evidence_ends_with_the_role_in_which_it_was_gathered():
+    hosts = Hosts()
+    n2 = hosts.sim.node("n2")
+    n2.change_environment(promotability_outdated_ms=0)
+    hosts.kill("n1")
+    hosts.run(TAKEOVER_MS * 7 // 4)
+    assert hosts.takes_write("n2") and not hosts.verdicts and n2.running.probe.peer is None
