@@ -27,7 +27,7 @@ from food.aio.waiting import RENEWERS, Flag, Work, start
 from food.client.arguments import as_key, as_seconds, as_ttl_s, as_value, invalid
 from food.client.conditions import Checkable, Condition, Text, absent
 from food.client.defaults import RENEWALS, TTL_S
-from food.client.errors import Compacted, FoodError, LeaseLost, Taken, Unavailable
+from food.client.errors import Compacted, FoodError, LeaseLost, Taken, TooLarge, Unavailable
 from food.client.listing import Item, span
 from food.client.retry import KEY_BYTES_MAX
 from food.client.text import display_text
@@ -273,11 +273,17 @@ class Lease:
         An operator may delete such a key to force a handover.
         """
         terms = [term for term in list(self.terms.values()) if term]
-        if terms:
+        if not terms:
+            return
+        try:
             info = await self.food.lease_info(self)
-            for term in terms:
-                if info is None or term.key not in info.keys:
-                    term.over()
+            ended = [term for term in terms if info is None or term.key not in info.keys]
+        except TooLarge:  # the lease has too many other keys for a list
+            ended = [
+                term for term in terms if not await self.food.txn([Condition(term.key, "lease", "=", index(self))])
+            ]
+        for term in ended:
+            term.over()
 
     def _mark_lost(self) -> None:
         """Mark the lease, and all its locks and leaderships, as no longer held, without contacting the store."""

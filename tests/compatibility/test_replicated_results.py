@@ -154,7 +154,21 @@ def aborted_import():
     yield from (command("import_give_up"), import_begin("one"), command("import_give_up"))
 
 
+def limits_of_version_9():
+    """Every limit that log version 10 has raised for keys and deletions."""
+    yield from (9, auth("add_role", "role"), auth("grant", "role", bytes(1026), b"", 2))
+    yield auth("load", packed_table(roles=[["role", [[bytes(1026), b"", 2]]]]))
+    yield command("grant", 1, 1000)
+    for start in range(0, 10_241, 1000):  # a few more than 10 MiB
+        numbers = range(start, min(start + 1000, 10_241))
+        yield txn(*(["put", b"%01024d" % number, b"", int(start < 10_000)] for number in numbers))
+    everything = ["del", b"", None]
+    yield from (txn(["put", b"a", b"", 1]), txn(everything), command("del", b"%01024d" % 0))
+    yield from (txn(everything, compares=[["version", "=", 0, b"a"]]), txn(everything))
+
+
 LOGS = keys_and_leases, sessions, users_and_roles, permissions, unconfined_keys, imports, limits, aborted_import
+LOGS += (limits_of_version_9,)
 
 
 def test_results_records_and_hash_equal_those_of_the_release(tmp_path):

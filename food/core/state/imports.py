@@ -50,7 +50,7 @@ from food.core.state.commands import (
 )
 from food.core.state.leases import FEW_LEASES_MAX, ID_MIN, Lease, LeaseTable
 from food.core.state.rows import HASH_BYTES, Keys, Row, StateBuilder, keys_in
-from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
+from food.core.state.transaction import CHANGED_KEYS_MAX, lease_keys_max
 from food.core.state.users import ROOT, SHARED, Table, check_version
 from food.shared.wire.queries import ROW_KEY, ROW_LEASE, ROW_REVISION, ROW_VALUE
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
@@ -372,8 +372,8 @@ def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iter
         lease = state.leases.get(lease_id)
         if lease is None and lease_id not in new_leases:
             raise InvalidCommand("no_lease", f"lease {lease_id} must be imported before its keys")
-        if added_keys + len(lease.keys if lease else ()) > LEASE_KEYS_MAX:
-            raise InvalidCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
+        if added_keys + len(lease.keys if lease else ()) > (keys_max := lease_keys_max(state.log_version)):
+            raise InvalidCommand("too_large", f"a lease holds at most {keys_max} keys")
     for lease_id, ttl_ms in new_leases.items():
         state.load_lease(lease_id, Lease(ttl_ms))
     built = StateBuilder()

@@ -5,7 +5,7 @@ A lease, its TTL and its keys are part of the replicated state. The remaining ti
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import islice
@@ -23,6 +23,7 @@ from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
+LISTED_KEYS_MAX, LISTED_BYTES_MAX = 16_000, 10 * 1024 * 1024  # of one lease's keys in a reply
 ID_MIN = -(2**63)
 FEW_LEASES_MAX = 16_000  # the limit before MANY_LEASES_VERSION
 PAGE_LEASES = FEW_LEASES_MAX  # in one reply. The previous release expects all leases in one
@@ -54,6 +55,17 @@ class Lease:
     keys: set[bytes] = field(default_factory=set)
     owner: Owner = NO_OWNER
     added_hash: int = field(default=0, compare=False)  # what the state hash got for it; differs from `hash` if damaged
+    keys_bytes: int = field(default=0, compare=False)  # the total length of `keys`
+
+    def attach(self, keys: Collection[bytes]) -> None:
+        """Add keys that the lease does not have yet."""
+        self.keys.update(keys)
+        self.keys_bytes += sum(map(len, keys))
+
+    def detach(self, keys: Collection[bytes]) -> None:
+        """Remove keys that the lease has."""
+        self.keys.difference_update(keys)
+        self.keys_bytes -= sum(map(len, keys))
 
     def hash(self, lease_id: int) -> int:
         """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""
@@ -113,6 +125,17 @@ class LeaseTable(dict[int, Lease]):
         """Return the current records of the leases, together with `others`."""
         sharing_count = sum(-lease_id in self for lease_id in self._sorted_ids.irange(None, 0))
         return FrozenRecords(others, self.copy(), len(others) + len(self) - sharing_count)
+
+
+def listing_refusal(lease_id: int, lease: Lease) -> Result | None:
+    """Return a refusal if the keys of a lease do not fit into a reply, else None."""
+    if len(lease.keys) <= LISTED_KEYS_MAX and lease.keys_bytes <= LISTED_BYTES_MAX:
+        return None
+    text = (
+        f"lease {lease_id} has {len(lease.keys)} keys, but a list of them is limited to {LISTED_KEYS_MAX} keys and"
+        f" {LISTED_BYTES_MAX >> 20} MiB: ask without the keys, or read them as a range, which shows each key's lease"
+    )
+    return Result("too_large", {"text": text, "reason": Reason.READ_SIZE})
 
 
 def record_of(lease_id: int) -> int:

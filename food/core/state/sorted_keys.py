@@ -75,14 +75,36 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # sortedcontainers has no t
         self._len += 1
 
     def remove(self, key: bytes) -> None:
-        """Remove a key that is intact, even if its neighbors are not. A damaged one may look like it by now."""
+        """Remove a key that is intact, even if its neighbors are not."""
+        self._delete(*self._place_of(key))
+
+    def remove_all(self, keys: Sequence[bytes]) -> None:
+        """Do `remove` for each of some sorted keys. This is much faster if they are consecutive here."""
+        done = 0
+        while done < len(keys):
+            number, position = self._place_of(keys[done])
+            sublist = self._lists[number]
+            run = keys[done : done + len(sublist) - position]
+            done += len(run)
+            last = position + len(run) - 1
+            if sublist[last] == run[-1] and hash(sublist[last]) == hash(run[-1]):  # then no other key is among them
+                del sublist[position:last]
+                self._len -= last - position
+                del self._index[:]
+                self._delete(number, position)
+            else:
+                for key in run:
+                    self.remove(key)
+
+    def _place_of(self, key: bytes) -> Place:
+        """Return the place of an intact key. A damaged one may look like it by now."""
         number, position = self._bisect(key)
         sublist = self._lists[number]
         if position == len(sublist) or sublist[position] != key or hash(sublist[position]) != hash(key):
             number, position = self._bisect_intact_keys(key)
             if self._lists[number][position : position + 1] != [key]:
                 raise ValueError("a key is missing from the sorted keys")
-        self._delete(number, position)
+        return number, position
 
     def between(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         """Iterate over the keys whose original names are in [start, end). The caller must verify those that it uses."""

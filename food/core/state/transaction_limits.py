@@ -96,7 +96,7 @@ def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
         elif op[0] == "put" and op[2] is not None:
             changed_keys += 1
             lease = op[3]
-            if lease and len(state.leases[lease].keys) + len(steps) > transaction.LEASE_KEYS_MAX:
+            if lease and not transaction.has_room(state.leases[lease], len(steps), state.log_version):
                 return False
         else:
             return False

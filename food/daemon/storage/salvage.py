@@ -19,11 +19,10 @@ from food.core.raft.log import unpack_members, unpack_version
 from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
 from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.requests.restore_guard import has_temporary_root
-from food.core.state import deletion
-from food.core.state.commands import LOG_VERSION, Result
+from food.core.state.commands import LOG_VERSION
+from food.core.state.deletion import Deletion
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder
-from food.core.state.transaction import Span
 from food.daemon.storage.database import FILES, Database, check_not_emptied, checksum
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments, StateRow
@@ -132,13 +131,12 @@ class _DiskState(State):
     def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         self._has_written = True
 
-    def _run_large_deletion(self, keys: Span) -> Result:
+    def _delete_when_prepared(self, pending: Deletion) -> int:
         """Delete the keys one by one, because a preparation would hold all their values in memory."""
-        count = self.count(*keys)
-        deletion.check_size(count, sum(map(len, self._disk.between(*keys))))
-        for key in [*self._disk.between(*keys)]:
+        keys = [*pending.remaining_keys]
+        for key in keys:
             self.delete(key)
-        return Result(0, [self._end_revision(), True, [count]])
+        return len(keys)
 
     def page(
         self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0

@@ -107,6 +107,7 @@ RULES = {
     **dict.fromkeys(("prefix", "start"), (is_prefix, "k")),
     "end": (optional(is_prefix), None),
     **dict.fromkeys(("stale", "keys_only", "exact", "whole", "everybody", "force", "for_restore"), (is_flag, False)),
+    "batches": (is_flag, False),
     **dict.fromkeys(("revision", "expected_revision", "change_members.number"), (is_natural, 1)),
     **dict.fromkeys(("at", "after", "limit"), (optional(is_natural), None)),
     **dict.fromkeys(("lease", "number"), (is_int64, 7)),

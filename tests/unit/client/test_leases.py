@@ -15,7 +15,7 @@ from support.manual_timeouts import timing_out
 from support.virtual_time import running, until
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
-from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
+from food import Client, Compacted, LeaseLost, OutcomeUnknown, TooLarge, Unavailable, aio
 from food.client import leases
 from food.client.leases import Lease, Term
 from food.client.listing import Changes, LeaseInfo
@@ -93,6 +93,17 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
     lease.begin()
     term = Term(lease, 7, "leader", 3)
     assert not term.wait(HANG_TIMEOUT_S) and seen == [False]
+
+
+def test_a_holder_notices_a_deleted_lock_although_its_lease_has_too_many_keys_to_list(client, monkeypatch) -> None:
+    def refuse(_lease):
+        raise TooLarge("the lease has too many keys")
+
+    monkeypatch.setattr(client, "lease_info", refuse)
+    with client.lease(ttl_s=60) as lease, client.lock("kept", lease) as kept, client.lock("taken", lease) as taken:
+        client.delete("taken")
+        lease._check_terms()
+        assert kept.held and not taken.held
 
 
 def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: FakeCluster) -> None:

@@ -150,7 +150,7 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")
     assert foodctl("backup", file).code == 0
-    for words, answered in ((["del", "--all"], 6), (["restore", "--missing", file], 6)):
+    for words, answered in ((["del", "--all", "--batches"], 6), (["restore", "--missing", file], 6)):
         cluster.faults.extend(["ok"] * answered + ["busy"] * 99)
         with timing_out(lambda asking: "busy" in asking.call.why and not asking.call.uncertain):
             foodctl(*words, code=4)

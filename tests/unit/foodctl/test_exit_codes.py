@@ -117,7 +117,7 @@ def test_an_outage_between_two_benchmarks_is_not_reported_as_unchanged(cluster: 
 
 
 def test_a_deletion_that_is_refused_halfway_is_not_reported_as_refused(cluster: FakeCluster) -> None:
-    for code in outages(cluster, "keys", ["del", "--all"], PermissionDenied):
+    for code in outages(cluster, "keys", ["del", "--all", "--batches"], PermissionDenied):
         assert (code == 6) == (contents_of(cluster) == cluster.before)
 
 
