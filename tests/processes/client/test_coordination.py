@@ -48,6 +48,20 @@ def fail_over(cluster: Cluster) -> None:
     promote_best(cluster)
 
 
+@pytest.mark.parametrize(("count", "key_bytes"), [(10_500, 10), pytest.param(1_500, 8_192, marks=only_long)])
+def test_a_watch_gets_a_deletion_that_is_too_large_for_one_reply(food: Client, count: int, key_bytes: int) -> None:
+    keys = [(b"many/%05d" % number).ljust(key_bytes) for number in range(count)]
+    for first in range(0, count, 250):
+        food.txn(then=[Put(key, "") for key in keys[first : first + 250]])
+    before = food.revision()
+    food.put("many/", "earlier")
+    assert food.delete_all("many/") == count + 1
+    food.put("many/99999", "later")
+    events = [*islice(food.watch("many/", after=before), count + 3)]
+    assert [event.key for event in events] == [b"many/", b"many/", *keys, b"many/99999"]
+    assert [event.after - before for event in events] == [1] * (count + 1) + [2, 3]
+
+
 def test_watch_lease_election_and_threads_that_share_a_client_survive_a_failover(cluster: Cluster) -> None:
     def watch(after: int) -> list[str]:
         return [event.text for event in islice(food.watch("job/", after=after), WRITES)]

@@ -70,7 +70,8 @@ class Watch:
 
     def _has_huge_revision(self):
         for events in self.cluster.model.watch(self.key, self.end, self.checked.next):
-            if may_exceed_reply(row for row, _ in events):
+            keys = [row.key for row, _ in events]  # a revision that is sorted by key comes in parts
+            if keys != sorted(keys) and may_exceed_reply(row for row, _ in events):
                 return True
         return False
 

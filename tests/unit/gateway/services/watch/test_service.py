@@ -461,8 +461,13 @@ async def delete_more_keys_than_a_transaction_may(state):
     return keys, (await state.write("txn", [], [["del", b"k/", b"k0"]], []))[0]
 
 
-@running
-async def test_a_large_deletion_is_one_response_with_previous_values(on, state):
+@pytest.mark.parametrize("runs_keys_max", [11_000, 10_500], ids=["in runs", "in parts"])
+def test_a_large_deletion_is_one_response_with_previous_values(runs_keys_max, monkeypatch):
+    monkeypatch.setattr(core_watches, "RUNS_KEYS_MAX", runs_keys_max)
+    running(expect_one_response_with_previous_values)()
+
+
+async def expect_one_response_with_previous_values(on, state):
     keys, revision = await delete_more_keys_than_a_transaction_may(state)
     stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True)
     assert (await anext(stream))["created"]
@@ -484,7 +489,7 @@ async def test_a_deletion_beyond_the_memory_for_events_cancels_only_its_watches(
     assert [event.revision for event in responses[2]["events"]] == [revision]
 
 
-def test_oversized_revision_cancels_only_affected_watches(monkeypatch):
+def test_a_revision_that_is_too_large_for_a_reply_is_fetched_in_parts(monkeypatch):
     monkeypatch.setattr(core_watches, "REPLY_BYTES_MAX", 1_500)
 
     async def test(on, state):
@@ -493,9 +498,9 @@ def test_oversized_revision_cancels_only_affected_watches(monkeypatch):
         await client.create(key=b"k/a")
         await state.write("txn", [], [["put", key, bytes(1_000), 0] for key in (b"k/a", b"k/b")], [])
         found = {one["watch_id"]: one for one in [await anext(client.stream) for _ in range(2)]}
-        assert found[0]["compact_revision"] and len(found[1]["events"]) == 1
+        assert [len(found[watch_id]["events"]) for watch_id in (0, 1)] == [2, 1]
         await state.write("del", b"k/a")
-        assert await events(client.stream, 1) == [(b"k/a", None)]
+        assert await events(client.stream, 2) == [(b"k/a", None)] * 2
 
     running(test)()
 
