@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from food.core.raft.messages import Ack, Epoch, Heartbeat, Position
+from food.core.state.machine import State
 from food.daemon.keepalive import COVERED_MS_MAX, REPEAT_MS, WINDOW_MS, Keepalive
 
 EPOCH, NEWER = Epoch(1, "a"), Epoch(2, "b")
@@ -16,7 +17,8 @@ HEARTBEAT, ACK = Heartbeat(EPOCH, Position(EPOCH, 5), 5, 1), Ack(EPOCH, 5, 1)
 
 def replica(primary: Epoch | None = None, backup: Epoch | None = None, votes: bool = True) -> Any:
     primary_role, backup_role = (epoch and SimpleNamespace(epoch=epoch) for epoch in (primary, backup))
-    return SimpleNamespace(primary=primary_role, backup=backup_role, raft=SimpleNamespace(votes=votes))
+    local = SimpleNamespace(state=State())
+    return SimpleNamespace(primary=primary_role, backup=backup_role, raft=SimpleNamespace(votes=votes), local=local)
 
 
 @pytest.mark.parametrize(
@@ -49,6 +51,15 @@ def test_repetitions_cover_at_most_three_seconds_of_any_minute(step_ms: int) -> 
     for first_ms in sent_ms:
         count = sum(first_ms <= at_ms < first_ms + WINDOW_MS for at_ms in sent_ms)
         assert count * max(REPEAT_MS, step_ms // 2) <= COVERED_MS_MAX
+
+
+def test_a_deletion_of_a_million_keys_adds_five_seconds_once() -> None:
+    keepalive, node = Keepalive(), replica(primary=EPOCH)
+    keepalive.last_sent = HEARTBEAT
+    node.local.state.last_deletion = 7, 1_000_000
+    for began_ms, covered_ms in ((0, COVERED_MS_MAX + 5_000), (2 * WINDOW_MS, COVERED_MS_MAX)):
+        due = [keepalive.take_due(node, began_ms, began_ms + ms) for ms in range(500, 20_000, 500)]
+        assert due.count(HEARTBEAT) == covered_ms // 500
 
 
 def test_repetitions_after_timely_syncs_neither_need_nor_use_up_that_allowance() -> None:

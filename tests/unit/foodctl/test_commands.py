@@ -125,7 +125,7 @@ def test_endpoints_that_name_nobody_are_refused(monkeypatch):
         (["--endpoints", NOBODY, "--timeout", "0.1", "put", "k", "v"], 3, "0.1 s"),
         (["--endpoints", "n1", "get", "k"], 2, "host:port"),
         (["--endpoints", ",", "get", "k"], 2, "endpoint"),
-        (["put", "", "v"], 6, "1024"),
+        (["put", "", "v"], 6, "8192"),
     ],
 )
 def test_errors_have_codes_and_say_why(foodctl, words: list[str], code: int, text: str) -> None:

@@ -67,9 +67,9 @@ class World(Watched):
     def iterate(self):
         self.watches.send_due_replies(0, 0)
         for number, (status, value) in self.local.outbox.take().replies:
-            keys, after, caller = self.clients[number]
+            keys, after, _ = self.clients[number]
             if status:
-                assert status == "compacted" and caller == ROOT
+                assert status == "compacted" and keys[0] < value["split"]
                 revision = value["revision"]
                 assert len(self.missed(keys, revision - 1, revision)) > CHANGED_KEYS_MAX
                 assert not self.missed(keys, after, revision - 1)
