@@ -70,8 +70,11 @@ omits those that are zero.
 | `sbd_msgwait` | The `msgwait` timeout in the header of sbd's shared disk. |
 | `watchdog_timeout` | Pacemaker's `stonith-watchdog-timeout`, if the node has no fence device. |
 | `food` | 0.15 s from the fencing report to the first acknowledged write. |
-| `silence` | The silence before a takeover: `takeover_ms`, or 1.5 times that if the primary of two members is lost. |
-| `takeover` | 0.3 s from the end of that silence to the first acknowledged write. |
+| `silence` | The silence before a takeover: 0.15 s plus a quarter of `takeover_ms`, and at least 0.4 s. |
+| `takeover` | 0.1 s from the end of that silence to the first acknowledged write. |
+
+The silence is [longer](../concepts/failover.md#the-takeover) if the node only hangs, or while a node or the witness
+runs 0.11.0. The doctor does not know the witness's version.
 """
 
 

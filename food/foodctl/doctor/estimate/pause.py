@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
+from food import PREVIOUS_RELEASE
 from food.conditions.catalog import Code
 from food.conditions.entry import Trait
 from food.foodctl.doctor.estimate.pause_model import (
@@ -18,6 +19,7 @@ from food.foodctl.doctor.estimate.pause_model import (
     Settings,
     pause_terms,
     takeover_terms,
+    verdict_s,
 )
 from food.pacemaker.cib import Cib, Resource, is_false, seconds
 from food.pacemaker.facts import (
@@ -141,8 +143,11 @@ def _with_takeover(food: FoodResource, failover: Estimate) -> Estimate:
     # To continue without its backup node, the primary needs no candidate.
     if blocker and (failover.primary or blocker.code is not Code.TAKEOVER_NO_CANDIDATE):
         return failover._replace(no_takeover=blocker.text)
-    factor = fence_gate.BACKUP_FACTOR if failover.primary and len(food.members) == 2 else 1
-    terms = takeover_terms(factor * food.takeover_ms / 1000)
+    silence_s = verdict_s(food.takeover_ms)
+    if PREVIOUS_RELEASE in food.versions.values():  # compat: 0.11 neither probes nor is probed
+        factor = fence_gate.BACKUP_FACTOR if failover.primary and len(food.members) == 2 else 1
+        silence_s = factor * food.takeover_ms / 1000
+    terms = takeover_terms(silence_s)
     if failover.seconds is not None and failover.seconds <= sum(terms.values()):
         return failover._replace(no_takeover=f"{fence_gate.PARAMETER}={food.takeover_ms} is too long")
     return Estimate(failover.resource, failover.node, failover.primary, terms, without_takeover=failover)

@@ -19,7 +19,11 @@ CONTROLLER_SLEEP_S = 1.0
 UPDATES_PENDING_S = 0.03  # a transition-delay of this length lets them finish first
 TRANSITION_DELAY = f"{UPDATES_PENDING_S * 1000:.0f}ms"  # the value that the doctor and setup recommend
 FOOD_S = 0.15  # from the fencing report to the first acknowledged write
-TAKEOVER_S = 0.3  # from the end of the silence, through an election or a claim, to the first acknowledged write
+TAKEOVER_S = 0.1  # from the end of the silence, through an election or a claim, to the first acknowledged write
+# A silent node counts as down once five probes of its kernel have got no answer (protocol.md, O16).
+FIRST_PROBE_S = 0.15
+PROBING_SHARE = 1 / 4  # of takeover_ms
+PROBING_S_MIN = 0.25
 
 
 class Fencing(NamedTuple):
@@ -41,6 +45,11 @@ class Settings(NamedTuple):
     quorum_device_timeout_s: float = 0.0  # 0 without a quorum device
     transition_delay_s: float = 0.0
     heuristic_s: float = 0.0  # for which the quorum device's heuristic waits for a takeover
+
+
+def verdict_s(takeover_ms: int) -> float:
+    """Return after how long a silence the peers conclude that a node has lost power."""
+    return FIRST_PROBE_S + max(PROBING_S_MIN, PROBING_SHARE * takeover_ms / 1000)
 
 
 def takeover_terms(silence_s: float) -> dict[str, float]:
