@@ -21,6 +21,14 @@ def has_run_file(name: str) -> bool:
     return os.path.exists(run_path(name))
 
 
+def last_load_progress() -> int | None:
+    """Return a value that changes while the daemon makes progress in loading a store, or None if it loads none."""
+    try:
+        return os.lstat(run_path("daemon-loading")).st_mtime_ns
+    except OSError:
+        return None
+
+
 def read_run_file(name: str) -> str:
     """Return the file's text. Raises OSError."""
     descriptor = os.open(run_path(name), os.O_RDONLY | SAFE_OPEN)

@@ -6,7 +6,7 @@ import time
 
 from agent.background import pacemaker_cli
 from agent.command_line import reloadable_settings, systemd_unit
-from agent.daemon_client import DaemonNotRunning, NotReady, RequestTimeout, request
+from agent.daemon_client import DaemonLoading, DaemonNotRunning, NotReady, RequestTimeout, request
 from agent.diagnosis import recorded_reason
 from agent.exit_reason import NOT_STARTED, START_TIMED_OUT
 from agent.late_mount import retry_if_mount_missing
@@ -31,6 +31,7 @@ from agent.run_directory import (
     is_daemon_running,
     is_guardian_external,
     is_guardian_running,
+    last_load_progress,
     lock_fields,
     remove_run_file,
     run_path,
@@ -48,6 +49,7 @@ NOT_UP = "the daemon is not up yet"
 FIRST_REQUEST_TIMEOUT_S = 1.0
 UNIT_START_TIMEOUT_S = 15.0  # for a systemd unit that is just starting its daemon, at boot or after a crash
 SHORTAGE_S_MAX = 20.0  # of descriptors or processes; a pending start holds up the promote on another node
+LOAD_WAIT_FRACTION = 0.7  # of the start's time. Until then, a load that fails also fails the start
 SCORE_TOOL_TIMEOUT_S = 2.0  # a slow CIB must not fail a start
 
 
@@ -125,8 +127,6 @@ def start_timeout_error(problem: str) -> OcfError:
     """
     if problem == NOT_UP or not is_daemon_running():
         problem = recorded_reason() or problem
-    if problem == NOT_UP:
-        problem += ": if it has much data to load, raise the start timeout"
     return OcfError(OCF_ERR_GENERIC, START_TIMED_OUT + problem)
 
 
@@ -135,14 +135,22 @@ def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Ca
 
     `check_guardian` is called before each poll, with whether the daemon's socket has been seen. It returns False, or
     raises OcfError, if waiting longer would not help.
+
+    A daemon that is still loading its store near the end of that time counts as ready, because a start that timed out
+    would never succeed. It has no promotion score until it has finished.
     """
     problem, saw_socket, timeout_s = NOT_UP, False, FIRST_REQUEST_TIMEOUT_S
     while timer.remaining_s() > 0 and check_guardian(saw_socket):
-        if is_daemon_running() and has_run_file("control.sock"):
+        is_slow_load = time.monotonic() >= timer.deadline(LOAD_WAIT_FRACTION) and last_load_progress() is not None
+        if is_daemon_running() and (is_slow_load or has_run_file("control.sock")):
             saw_socket = True
             try:
                 query_daemon(timeout_s)
                 return ""
+            except DaemonLoading:
+                if is_slow_load:
+                    ocf_log("notice", "start ends early: the daemon is still loading its store, and makes progress")
+                    return ""
             except NotReady as error:
                 problem = str(error)
             except RequestTimeout as error:

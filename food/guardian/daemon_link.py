@@ -15,7 +15,7 @@ from food.guardian.controllers.attributes import attribute_prefixes
 from food.guardian.controllers.scheduler import check_scenario
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.pauses import RecentPauses
-from food.guardian.processes import notify_systemd_ready_once
+from food.guardian.processes import extend_systemd_start, notify_systemd_ready_once
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
@@ -89,6 +89,10 @@ class DaemonLink:
             self._reconciler.watchdog.on_heartbeat(now)
             if self._reconciler.external:
                 notify_systemd_ready_once()
+        if "loading" in message:
+            self._reconciler.watchdog.on_load_progress(now)
+            if self._reconciler.external:
+                extend_systemd_start(self._reconciler.watchdog.start_limit_s)
         if "voters" in message:  # the other members, and how many of them could continue without this node
             voters, away = [*map(str, message["voters"])], [*map(str, message["away"])]
             if not isinstance(message["needed"], int):

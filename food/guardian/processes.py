@@ -109,10 +109,21 @@ def package_command(package: str) -> list[str]:
 
 def notify_systemd_ready_once() -> None:
     """Send READY=1 to systemd once, for a unit with Type=notify. If its socket is full, the next call tries again."""
+    if _notify_systemd(b"READY=1"):
+        del os.environ["NOTIFY_SOCKET"]
+
+
+def extend_systemd_start(seconds: float) -> None:
+    _notify_systemd(b"EXTEND_TIMEOUT_USEC=%d" % (seconds * 1_000_000))
+
+
+def _notify_systemd(message: bytes) -> bool:
+    """Send a message as sd_notify(3) does, and return whether it was sent."""
     if name := os.environ.get("NOTIFY_SOCKET"):
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-            sender.sendto(b"READY=1", socket.MSG_DONTWAIT, "\0" + name[1:] if name.startswith("@") else name)
-            del os.environ["NOTIFY_SOCKET"]
+            sender.sendto(message, socket.MSG_DONTWAIT, "\0" + name[1:] if name.startswith("@") else name)
+            return True
+    return False
 
 
 def has_pending_kill(pid: int) -> bool:

@@ -9,6 +9,7 @@ attributes  the names of the node attributes that a stop must delete; it exists 
 failures    how often food has failed since the machine booted. Pacemaker restarts the guardian after each failure
 failed      when and why it failed last
 
+The daemon touches daemon-loading while it loads a store: food/daemon/control/load_progress.py.
 food/gateway/listen/port_handover.py lists the files that keep the etcd port open through a restart.
 
 The directory belongs to the daemon's user, and root writes here. So nothing here follows a symbolic link.
@@ -30,7 +31,7 @@ SAFE = os.O_NOFOLLOW | os.O_NONBLOCK  # somebody may have put a named pipe there
 WRITE = os.O_WRONLY | os.O_CREAT | SAFE
 READ = os.O_RDONLY | SAFE
 SOCKETS = ("control.sock", "monitor.sock", "client.sock", "gateway.sock")
-STALE_FILES = ("reason", "demoted", "moving", *SOCKETS)
+STALE_FILES = ("reason", "demoted", "moving", "daemon-loading", *SOCKETS)
 
 
 class RunDirectory:

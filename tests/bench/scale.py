@@ -19,8 +19,6 @@ import threading
 import time
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -28,20 +26,15 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
 from support.daemons import Cluster, Node
+from support.large_store import fill_store
 from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.retry import Outcome, Request
 from food.client.target import resolve_target
-from food.core.raft.messages import Position
-from food.core.raft.ready import Save
-from food.core.raft.snapshot import SnapshotHeader, StagedChunk
-from food.core.state.rows import StateBuilder, StateMetadata
-from food.daemon.storage.store import Store
 from food.foodctl.client_pool import ClientPool, PooledClient
 
 WRITE_TIMEOUT_S = 30.0
-CHUNK_ROWS = 2_000
 PROGRESS_INTERVAL_S = 5.0
 
 
@@ -162,27 +155,11 @@ def log(text: str) -> None:
 
 
 def fill_disks(cluster: Cluster, keys: int, value_bytes: int, nodes: Sequence[str]) -> None:
-    """Fill the stopped nodes' stores with many keys, by installing a snapshot beyond the end of their logs."""
+    """Fill the stopped nodes' stores with many keys."""
     began = time.monotonic()
     for name in nodes:
-        node = cluster[name]
-        with closing(Store(node.data_dir, name)) as store:
-            found = store.recovered
-            members = found.log.members
-            assert members
-            at = Position(found.log.last.epoch, found.log.last.index + keys)
-            commit = found.commit
-            store.save(Save(staged=[StagedChunk(at, 0, [], [])], commit=commit))
-            builder, numbers, chunk_number = StateBuilder(), iter(range(keys)), 0
-            while batch := list(islice(numbers, CHUNK_ROWS)):
-                chunk_number += 1
-                rows = [(key_of(number), value_of(number, value_bytes), number + 1) for number in batch]
-                builder.add_rows(rows)
-                store.save(Save(staged=[StagedChunk(at, chunk_number, [], rows)], commit=commit))
-                store.checkpoint_if_due()
-            store.save(
-                Save(snapshot=SnapshotHeader(at, members, StateMetadata(keys, builder.hash), 0, keys), commit=at.index)
-            )
+        pairs = ((key_of(number), value_of(number, value_bytes)) for number in range(keys))
+        fill_store(cluster[name].data_dir, name, pairs)
     log(f"{keys:,} keys of {value_bytes:,} bytes on {len(nodes)} disks in {time.monotonic() - began:.0f} s")
 
 

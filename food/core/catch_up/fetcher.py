@@ -9,7 +9,7 @@ from food.core.catch_up.progress import CopyProgress
 from food.core.raft.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.raft.replica_state import ReplicaState
 from food.core.raft.snapshot import SnapshotReceiver
-from food.core.state import growth
+from food.core.state import growth, sharded_rows
 from food.shared.plurals import pluralize
 
 # A repeated request also tells the donor that this node is alive, so there is no backoff. The donor does not answer it
@@ -124,10 +124,13 @@ class Fetcher:
     def _keep_only_on_disk_if_too_large(self, receiver: SnapshotReceiver) -> None:
         """Stop keeping the snapshot's rows in memory once they no longer fit beside the current state.
 
-        From then on, rows are only validated and staged on disk.
+        From then on, rows are only validated and staged on disk. So are all those of a snapshot with very many keys,
+        because only the load from disk is done in short steps.
         """
         local = self._local
-        if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
+        if receiver.snapshot.keys > sharded_rows.PLAIN_KEYS_MAX:
+            local.staged_only = True
+        elif not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
             local.staged_only = True
             local.outbox.log_change(
                 "notice",

@@ -7,7 +7,7 @@ before it changes anything, so damage is never its result.
 from __future__ import annotations
 
 from binascii import crc32
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
 from typing import Protocol
 
 from food.conditions.refusals import Reason
@@ -28,7 +28,7 @@ SMALL_ROW_BYTES = 1024  # one command's rows up to this size are verified in a s
 
 
 class State(Protocol):
-    rows: dict[bytes, Row]
+    rows: MutableMapping[bytes, Row]
     keys: SortedKeys
     leases: LeaseTable
     applied: int

@@ -10,7 +10,7 @@ that boot. A lease gets an owner only when it is granted, so one that loses its 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, MutableMapping, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
@@ -22,7 +22,7 @@ from food.core.state.rows import Row
 class State(Protocol):
     """The parts of the state machine that this module uses."""
 
-    rows: dict[bytes, Row]
+    rows: MutableMapping[bytes, Row]
     leases: LeaseTable
 
     def set_lease_owner(self, lease_id: int, owner: Owner) -> None:

@@ -7,10 +7,13 @@ the right place, whatever it has compared on its way.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import filterfalse
 
 from sortedcontainers import SortedList
+
+SORTED_KEYS_MAX = 100_000  # about as many are sorted at once, which cannot be interrupted
+SAMPLE_EVERY_KEYS = 250
 
 
 class RowDamaged(Exception):
@@ -51,6 +54,28 @@ def find_position(keys: Sequence[bytes], key: bytes) -> int:
     return position
 
 
+def _sorted_parts(keys: list[bytes], on_progress: Callable[[], None]) -> Iterator[list[bytes]]:
+    """Move distinct keys out of the list in short steps, and yield them in sorted parts, the highest part first.
+
+    This is a sort by regular sampling (Shi and Schaeffer, 1992): samples of sorted runs give the bounds of the parts.
+    """
+    runs: list[list[bytes]] = []
+    while keys:
+        runs.append(sorted(keys[-SORTED_KEYS_MAX:]))
+        del keys[-SORTED_KEYS_MAX:]
+        on_progress()
+    samples = sorted(key for run in runs for key in run[::SAMPLE_EVERY_KEYS])  # the first one is the lowest key
+    for lowest in reversed(samples[:: SORTED_KEYS_MAX // SAMPLE_EVERY_KEYS]):
+        part: list[bytes] = []
+        for run in runs:
+            start = bisect_left(run, lowest)
+            part += run[start:]
+            del run[start:]
+        part.sort()
+        yield part
+        on_progress()
+
+
 Place = tuple[int, int]  # the number of one of SortedList's sublists, and a position in it
 
 
@@ -62,6 +87,23 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # sortedcontainers has no t
 
     SortedList has no public way to insert at a given place, so this class works on its sublists, as SortedKeyList does.
     """
+
+    @classmethod
+    def of(cls, keys: list[bytes], on_progress: Callable[[], None]) -> SortedKeys:
+        """Move any number of distinct keys out of the list, and call `on_progress` often meanwhile."""
+        result = cls()
+        for part in _sorted_parts(keys, on_progress):
+            result._lists[:0] = [part[start : start + result._load] for start in range(0, len(part), result._load)]
+            result._len += len(part)
+        result._maxes += [sublist[-1] for sublist in result._lists]
+        return result
+
+    def free(self, on_progress: Callable[[], None]) -> None:
+        """Remove all keys, and call `on_progress` often meanwhile."""
+        while self._lists:
+            self._lists.pop()
+            on_progress()
+        self.clear()
 
     def add(self, key: bytes) -> None:
         if not self._len:

@@ -111,7 +111,7 @@ class HistoryFiles:
     def _paths_newest_first(self) -> list[Path]:
         return sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
 
-    def recover(self, state: State, load: bool = True) -> None:
+    def recover(self, state: State, load: bool = True, on_progress: Callable[[], None] = lambda: None) -> None:
         """Load into `state` the contiguous watch history that leads up to its revision, and delete all other files.
 
         With `load=False`, nothing is loaded and all history files are deleted.
@@ -123,7 +123,8 @@ class HistoryFiles:
             paths = self._paths_newest_first()
             self._last_file_number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
             if load:
-                state.recent.restore(self._recover_newest_first(paths, state.revision), state.rows, state.compacted)
+                parts = self._recover_newest_first(paths, state.revision, on_progress)
+                state.recent.restore(parts, state.rows, state.compacted)
         except (OSError, ValueError, TypeError, struct.error, MemoryError, msgpack.UnpackException) as error:
             self._files.clear()
             self.unlogged_warning = f"{type(error).__name__}: {error}"
@@ -138,7 +139,9 @@ class HistoryFiles:
         while self._obsolete:  # delete them now, because a later file would hide the valid ones
             self.delete_one_obsolete_file()
 
-    def _recover_newest_first(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
+    def _recover_newest_first(
+        self, paths: list[Path], revision: int, on_progress: Callable[[], None]
+    ) -> Iterator[SavedHistory]:
         """Yield each file's watch history, newest first, from `revision` back to the first gap or damaged file.
 
         This also registers the files as in use, and truncates the newest one after its end marker for `revision`.
@@ -146,6 +149,7 @@ class HistoryFiles:
         mark = self._pack_mark(revision)
         expected_checksum = 0  # from the header of the next newer file
         for path in paths:
+            on_progress()
             data = self._read(path)
             if not self._files:  # still looking for the file with the mark
                 mark_start = data.find(mark)

@@ -23,6 +23,7 @@ def open_store(
     open_as: Callable[[type[Store]], Store],
     logger: Logger,
     on_damage: Callable[[str, tuple[bytes, ...]], None],
+    on_progress: Callable[[], None] = lambda: None,
 ) -> Store:
     """Open the store. If it is beyond repair, move it aside and create an empty one, which cannot vote.
 
@@ -30,7 +31,7 @@ def open_store(
     the affected keys. Raises StoreBroken.
     """
     try:
-        _prepare_files(directory, logger)
+        _prepare_files(directory, logger, on_progress)
     except OSError as error:
         raise StoreBroken(describe(directory, error)) from error
     except StoreCorrupt as error:
@@ -50,13 +51,13 @@ def open_store(
     return open_as(Store)
 
 
-def _prepare_files(directory: Path, logger: Logger) -> None:
+def _prepare_files(directory: Path, logger: Logger, on_progress: Callable[[], None]) -> None:
     """Finish a repair or a quarantine that a crash has interrupted, and check that SQLite would discard nothing.
 
     Raises StoreCorrupt, StoreBroken or OSError.
     """
     database, rewritten = directory / FILES[0], directory / REWRITTEN_FILE
-    if rewritten.exists() and (not database.exists() or _is_current(rewritten)):
+    if rewritten.exists() and (not database.exists() or _is_current(rewritten, on_progress)):
         # The damaged database may still open, and yet lack writes. Without it, the rewritten one takes its place.
         database.unlink(missing_ok=True)
         sync_path(directory)
@@ -78,10 +79,11 @@ def quarantine_and_log(directory: Path, why: str, logger: Logger, *, empty: bool
     )
 
 
-def _is_current(rewritten: Path) -> bool:
+def _is_current(rewritten: Path, on_progress: Callable[[], None]) -> bool:
     """Return whether a rewritten database is intact, and was written by the last process. Raises StoreBroken."""
     try:
         with contextlib.closing(Database(rewritten)) as db:
+            db.feed_watchdog = on_progress
             db.open_checkpointed()
             found = TrialStart(db)
     except Exception as error:  # damaged data can raise almost any exception, and `classify` knows which

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Iterable, Iterator, MutableMapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -147,7 +147,7 @@ class _DiskState(State):
     def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass
 
-    def _record_new_rows_for_views_and_flush(self, rows: dict[bytes, Row]) -> None:
+    def _record_new_rows_for_views_and_flush(self, rows: Mapping[bytes, Row]) -> None:
         pass
 
     def _record_row_for_views_and_flush(self, key: bytes, row: Row | None) -> None:

@@ -131,8 +131,8 @@ class Store:
     ):
         """Open or create the store in `directory`, and recover its content. Raises StoreBroken or StoreCorrupt.
 
-        `feed_watchdog` is called periodically during a long save. With `low_memory`, the watch history is deleted
-        instead of loaded, and log entries that are already applied are not kept in memory.
+        `feed_watchdog` is called periodically during the load, when it must not raise, and during a long save. With
+        `low_memory`, the watch history is deleted instead of loaded, and applied log entries are not kept in memory.
         """
         if refusal := blake2b_error():
             raise StoreBroken(refusal)
@@ -149,6 +149,7 @@ class Store:
         self._format = FORMAT
         self._base_index = 0  # the log on disk begins after it. After a rewrite, the log in memory begins earlier
         self._epoch_starts: EpochStarts = ()  # as this process has last saved them
+        self._feed_watchdog_at_start = feed_watchdog
         self._finish_replacement()
         self.recovered = self._open(node)
         self.flushed_index = self.recovered.state.applied  # the state's tables reflect the log up to here
@@ -160,9 +161,8 @@ class Store:
         self.history = HistoryFiles(directory, store_id, self._db.syncs)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
-        self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.imported.is_partial)
-        # Set only after opening, because the guardian treats the first heartbeat as the end of startup.
-        self._db.feed_watchdog = feed_watchdog
+        has_history = not low_memory and not self.recovered.state.imported.is_partial
+        self.history.recover(self.recovered.state, load=has_history, on_progress=feed_watchdog)
 
     # --- Opening ---
 
@@ -220,6 +220,7 @@ class Store:
     def _try_to_open(self, node: str, *, may_lack_saves: bool = True) -> Recovered:
         """Open the database, load it, and record this start in one transaction. Raises StoreBroken or StoreCorrupt."""
         self._db = Database(self.path)
+        self._db.feed_watchdog = self._feed_watchdog_at_start
         self._segments, self._staging = Segments(self._db), Staging(self._db)
         try:
             self._db.open_for_reading()
@@ -362,6 +363,7 @@ class Store:
             compact_to = min(applied, log.compaction_index(kept_bytes, log.last.index))
             if compact_to > log.base.index:
                 log.compact(compact_to)
+            self._db.feed_watchdog()
         return log, commit
 
     def _get_epoch_starts(self, base: Position) -> EpochStarts:

@@ -3,9 +3,8 @@
 This module does no I/O: the time is passed in.
 """
 
-# At every start the daemon reads and checks its store. For 1 GiB that takes some 5 s of processor time, and more on a
-# cold disk. The limit ends before the start action's timeout, which is 60 s unless an operator has raised it. So the
-# agent can still report why the daemon was killed.
+# For a start that makes no progress in loading its store. The limit ends before the start action's timeout, which is
+# 60 s unless an operator has raised it. So the agent can still report why the daemon was killed.
 START_LIMIT_S = 50.0
 START_MARGIN_S = 10.0
 STOP_LIMIT_S = 3.0  # for the exit, from the stop request or from a later heartbeat
@@ -22,7 +21,7 @@ class Watchdog:
         self.heartbeat_limit_ms = heartbeat_limit_ms
         self.isolation_ms = heartbeat_limit_ms
         self.start_limit_s = START_LIMIT_S
-        self._started_at = now
+        self._progressed_at = now  # of the start
         self._last_beat: float | None = None  # the daemon sends a heartbeat every 50 ms, or 100 ms when idle
         self._was_paused = False  # the guardian was paused since the last heartbeat
         self._stalled = False  # since the last heartbeat
@@ -32,6 +31,9 @@ class Watchdog:
     def set_start_timeout(self, timeout_s: float) -> None:
         """Derive the daemon's startup deadline from `timeout_s`, the timeout of the agent's start action."""
         self.start_limit_s = max(START_LIMIT_S, timeout_s - START_MARGIN_S)
+
+    def on_load_progress(self, now: float) -> None:
+        self._progressed_at = now
 
     def on_heartbeat(self, now: float) -> None:
         self._last_beat, self._was_paused, self._stalled = now, False, False
@@ -75,7 +77,7 @@ class Watchdog:
         if self._stopped_at is not None:
             return f"the daemon did not exit within {self.deadline() - self._stopped_at:.0f} s of the stop request"
         if self._last_beat is None:
-            advice = waits_for or "if it has much data to load, raise the start timeout"
+            advice = waits_for or "it made no progress, so check the disk and the load"
             return f"the daemon did not come up within {self.start_limit_s:.0f} s: {advice}"
         return f"the daemon's loop stalled for {(now - self._last_beat) * 1000:.0f} ms"
 
@@ -88,5 +90,5 @@ class Watchdog:
             progressed_at = max(self._stopped_at, self._last_beat or 0.0)
             return min(progressed_at, self._stopped_at + STOP_DELAY_S_MAX) + STOP_LIMIT_S
         if self._last_beat is None:
-            return self._started_at + self.start_limit_s
+            return self._progressed_at + self.start_limit_s
         return max(self.limit_at(), self._last_beat + EXTENDED_TIMEOUT_S) if self.timeout_extended else self.limit_at()

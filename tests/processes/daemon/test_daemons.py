@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 import zmq
+from support.agent_node import launcher
 from support.daemons import (
     Cluster,
     client,
@@ -259,6 +260,30 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
         assert recovered(cluster["n1"]).log.base.index > before  # proves that it did not catch up from the log
         found = recovered(cluster["n3"])
         assert found.log.base.index > before and found.log.members and len(found.log.members.members) == 3
+
+
+@only_long
+def test_a_backup_reports_progress_while_it_loads_a_snapshot_of_many_keys() -> None:
+    constants = {
+        "food.core.raft.replica_state.KEEP_BYTES": 0,
+        "food.core.raft.snapshot.CHUNK_BYTES_MAX": 500,
+        "food.core.state.sharded_rows.PLAIN_KEYS_MAX": 10,
+        "food.daemon.control.load_progress.REPORT_INTERVAL_MS": 0,
+        "food.daemon.daemon.REPEAT_MS": 0,
+    }
+    with serving(3, PORT, ["-c", launcher("food.daemon", constants)]) as cluster, client(cluster) as writer:
+        backup, packets = cluster["n3"], []
+        backup.kill()
+        for number in range(100):
+            writer.put(b"key %d" % number, b"x")
+        for name in ("n1", "n2"):
+            on_disk(cluster[name].data_dir, lambda found: found.log.base.index > 50)
+        backup.on_packet = lambda packet: packets.extend({"beat", "loading"} & packet.keys())
+        backup.start()
+        wait_for_same_state(cluster)
+        assert "loading" in packets[packets.index("beat") :]  # the first heartbeat ends the start
+        writer.put(b"later", b"x")
+        wait_for_same_state(cluster)
 
 
 @only_long

@@ -16,6 +16,7 @@ from food.core.environment import SizeBounds
 from food.core.memory_budget import MIB, MemoryBudget
 from food.core.raft import replica_state, snapshot
 from food.core.raft.messages import Chunk, Fetch, FetchChunk
+from food.core.state import sharded_rows
 from food.core.state.machine import State
 
 KEYS = 12
@@ -92,10 +93,14 @@ def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> N
     assert is_level(sim) and logged(sim, "installed a snapshot") == 1
 
 
-def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("excess", ["bytes", "keys"])
+def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(excess: str, monkeypatch: pytest.MonkeyPatch) -> None:
     sim, seen = behind(), list[Any]()
     node = sim.node("n3")
-    sim.set_budget("n3", default_quota=1)
+    if excess == "bytes":
+        sim.set_budget("n3", default_quota=1)
+    else:
+        monkeypatch.setattr(sharded_rows, "PLAIN_KEYS_MAX", KEYS)
     rows = node.running.local.state.rows
 
     def load_state(reminders: Any) -> State:

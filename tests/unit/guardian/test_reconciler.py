@@ -323,6 +323,13 @@ def test_daemons_own_exit_reason_is_used() -> None:
     assert reconciler.reason == "disk full"
 
 
+def test_a_start_is_not_killed_while_its_load_makes_progress() -> None:
+    reconciler = new()
+    reconciler.watchdog.on_load_progress(1_000.0)
+    assert not reconciler.decide_kill(1_000.0 + START_LIMIT_S - 1)
+    assert reconciler.decide_kill(1_000.0 + START_LIMIT_S)
+
+
 def test_watchdog_counts_from_the_first_beat() -> None:
     reconciler = new()
     assert not reconciler.decide_kill(START_LIMIT_S - 1)
