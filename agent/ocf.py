@@ -25,6 +25,8 @@ DEFAULT_TIMEOUT_MS = 20_000
 # An action gives up this long before its timeout, so that Pacemaker still receives the exit reason.
 MARGIN_FRACTION, MARGIN_S_MAX = 0.25, 1.0
 LOG_DIRECTORY = os.environ.get("FOOD_LOG_DIRECTORY", "/var/log/food")  # only tests set the variable
+# The guardian and the daemon keep the log file below half of this. Only starts that fail without end reach it.
+LOG_BYTES_MAX = 16 * 1024 * 1024
 MULTIPLE_PRIMARIES = "promoted-max is not 1: two primaries take the role from each other forever; unset it on the clone"
 
 
@@ -118,6 +120,8 @@ def ocf_log(level: str, text: str) -> None:
             return
         os.makedirs(LOG_DIRECTORY, exist_ok=True)
         with open(f"{LOG_DIRECTORY}/{resource_name()}.log", "a", encoding="utf-8") as file:
+            if file.tell() > LOG_BYTES_MAX:
+                file.truncate(0)
             file.write(f"{time.strftime('%Y-%m-%dT%H:%M:%S')} food[{os.getpid()}] {level}: {line}\n")
     except Exception as error:
         print(f"food: cannot write to the log: {error}", file=sys.stderr)

@@ -4,7 +4,6 @@ The sockets of journald and syslog do not block. A file on a hung disk does, and
 reads. Lines for those are queued, and written by a child process.
 """
 
-import os
 import time
 
 from food.guardian.child_task import ChildTask
@@ -36,7 +35,7 @@ class QueuedLogger(Logger):
 
     def _write_lines(self) -> str:
         for line in self._lines:
-            os.write(1, line)
+            self._append(1, line)
         return ""
 
     def on_child_exit(self, pid: int) -> bool:

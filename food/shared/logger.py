@@ -5,6 +5,7 @@ cannot be sent at once is dropped, and a full disk is not an error here.
 """
 
 import contextlib
+import fcntl
 import os
 import socket
 import sys
@@ -15,6 +16,7 @@ SYSLOG_SOCKET = "/dev/log"
 # Tests set the variable to read what was logged. Pacemaker does not pass it on.
 LOG_DIRECTORY = os.environ.get("FOOD_LOG_DIRECTORY", "/var/log/food")
 LINE_LIMIT_BYTES = 4096
+FILE_BYTES_MAX = 8 * 1024 * 1024  # beyond this, the older half of the log file is deleted
 PRIORITIES = {"error": 3, "warning": 4, "notice": 5, "info": 6, "debug": 7}  # syslog's numbers: lower is more severe
 FACILITY_DAEMON = 3
 
@@ -60,7 +62,7 @@ class Logger:
             self._socket, self._native = sock, path == JOURNAL_SOCKET
             return
         try:
-            self._file = os.open(log_file(identity), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
+            self._file = os.open(log_file(identity), os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
         except OSError:
             self._foreground = True  # standard error is all that is left
 
@@ -101,7 +103,13 @@ class Logger:
         self._output(f"{stamp} food[{os.getpid()}] {level}: ".encode() + line + b"\n")
 
     def _output(self, line: bytes) -> None:
-        os.write(self._descriptor(), line)
+        self._append(self._descriptor(), line)
+
+    def _append(self, descriptor: int, line: bytes) -> None:
+        if not self._foreground and os.fstat(descriptor).st_size + len(line) > FILE_BYTES_MAX:
+            with contextlib.suppress(OSError):  # another process is doing the same, or the file is append-only
+                _delete_older_half(descriptor)
+        os.write(descriptor, line)
 
     def _descriptor(self) -> int:
         return sys.stderr.fileno() if self._foreground else self._file
@@ -112,6 +120,24 @@ class Logger:
         path = JOURNAL_SOCKET if self._native else SYSLOG_SOCKET
         with contextlib.suppress(OSError):
             self._socket.connect(path)
+
+
+def _delete_older_half(descriptor: int) -> None:
+    """Shorten the log file in place, to the whole lines in its last FILE_BYTES_MAX / 2 bytes. Raises OSError.
+
+    Renaming it is no option: several processes keep it open, and only root may write to its directory. As with
+    logrotate's copytruncate, a line that another process writes at this moment may be lost.
+    """
+    fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    try:
+        kept_bytes = FILE_BYTES_MAX // 2
+        start = os.fstat(descriptor).st_size - kept_bytes
+        if start > 0:
+            newer_half = os.pread(descriptor, kept_bytes, start)
+            os.ftruncate(descriptor, 0)
+            os.write(descriptor, newer_half.partition(b"\n")[2])
+    finally:
+        fcntl.lockf(descriptor, fcntl.LOCK_UN)
 
 
 def escape_control_chars(text: str) -> str:

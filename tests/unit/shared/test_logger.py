@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from agent import ocf
 from food.shared import logger
 from food.shared.logger import Logger
 
@@ -22,6 +23,33 @@ def test_without_a_log_service_lines_go_to_a_file(monkeypatch: pytest.MonkeyPatc
     os.close(log._file)
     (line,) = (tmp_path / "food.log").read_text().splitlines()
     assert line.endswith(" notice: food daemon: two lines \\x1b[31m")
+
+
+def test_a_log_file_that_two_processes_share_keeps_its_newest_lines(monkeypatch, tmp_path):
+    monkeypatch.setattr(logger, "LOG_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(logger, "sockets", list)
+    monkeypatch.setattr(logger, "FILE_BYTES_MAX", 2_000)
+    logs = Logger("food", "daemon"), Logger("food", "guardian")
+    for number in range(200):
+        logs[number % 2].notice(str(number))
+        text = (tmp_path / "food.log").read_text()
+        numbers = [int(re.fullmatch(r"\d{4}-\S+ food\S+ .*: (\d+)", line)[1]) for line in text.splitlines()]
+        assert numbers == [*range(numbers[0], number + 1)]
+        assert len(text) <= 2_000 and (numbers[0] == 0 or len(text) > 900)
+    for log in logs:
+        os.close(log._file)
+
+
+def test_the_agent_alone_does_not_fill_the_log_file_either(monkeypatch, tmp_path):
+    assert ocf.LOG_BYTES_MAX >= 2 * logger.FILE_BYTES_MAX
+    monkeypatch.setenv("FOOD_LOG_DIRECTORY", str(tmp_path))
+    monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
+    monkeypatch.setattr(ocf, "LOG_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(ocf, "LOG_BYTES_MAX", 500)
+    for number in range(50):
+        ocf.ocf_log("error", f"start failed: {number}")
+    text = (tmp_path / "food.log").read_text()
+    assert len(text) < 600 and text[0].isdigit() and text.endswith(" 49\n")
 
 
 def test_seconds_and_milliseconds_come_from_one_reading_of_the_clock(monkeypatch, tmp_path):
