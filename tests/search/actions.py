@@ -445,6 +445,12 @@ def overload(node: Node) -> None:
     node.world.is_overloaded = True
 
 
+@action
+def lengthen_leases(node: Node) -> None:
+    """Make all further leases long enough to get checkpoints."""
+    node.world.has_long_leases = True
+
+
 # --- Pacemaker ---
 
 

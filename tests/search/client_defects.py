@@ -11,8 +11,10 @@ from simulator.defects import replaced
 
 from food.core.requests import watches
 from food.core.roles.backup import Backup
+from food.core.roles.lease_checkpoints import LeaseCheckpoints
 from food.core.roles.primary import Primary
 from food.core.state.callers import ROOT
+from food.core.state.lease_clock import LeaseClock
 from search.clients import Request
 
 
@@ -77,7 +79,36 @@ def expiry_is_deferred(original, self, now_ms, *args):
         return original(self, now_ms, *args)
 
 
+def checkpoint_is_too_short(original, self, *args):
+    return {lease_id: remaining_ms // 2 + 1 for lease_id, remaining_ms in original(self, *args).items()}
+
+
+def checkpoint_counts_once_applied(original, self, remaining_ms):
+    """Read only the applied state, as the rule for a lease's owner does."""
+    command = original(self, remaining_ms)
+    self._unapplied.clear()
+    return command
+
+
+def checkpoint_is_cleared_once_appended(original, self, lease_id):
+    return not self.newest_ms(lease_id)
+
+
+def checkpoint_ignores_pending_grants(original, self, now_ms, granting):
+    return original(self, now_ms, ())
+
+
 CLIENT_DEFECTS = {
+    "checkpoint_is_too_short": lambda: replaced(LeaseClock, "take_due_checkpoints", checkpoint_is_too_short),
+    "checkpoint_counts_once_applied": lambda: replaced(
+        LeaseCheckpoints, "reserve_entry", checkpoint_counts_once_applied
+    ),
+    "checkpoint_is_cleared_once_appended": lambda: replaced(
+        LeaseCheckpoints, "is_cleared", checkpoint_is_cleared_once_appended
+    ),
+    "checkpoint_ignores_pending_grants": lambda: replaced(
+        LeaseClock, "take_due_checkpoints", checkpoint_ignores_pending_grants
+    ),
     "expiry_is_deferred": lambda: replaced(Primary, "revoke_due_leases", expiry_is_deferred),
     "read_round_survives_epoch": read_round_survives_epoch,
     "oldest_round_confirms_all": lambda: replaced(Primary, "_serve_reads", oldest_round_confirms_all),

@@ -20,6 +20,7 @@ from search.world import World
 
 MOVE_COUNTS = (1, 1, 1, 1, 2, 3, 6)
 LOAD_SHARE = 0.5  # of games
+LONG_LEASE_SHARES = (0.4, 0.8)  # a range of the same draw, so some of these games are under load
 BACKLOGS = (2, 3, 4, 8)  # numbers of requests, under load
 EXPIRY_ROUNDS = 5
 LONG_ROUND_MS = 900  # too short for a takeover
@@ -32,8 +33,11 @@ Move = Callable[[Node, list[Node], Random], Iterator[Action]]  # it gets the pri
 
 
 def client_game(world: World, rng: Random) -> Iterator[Action]:
-    if rng.random() < LOAD_SHARE:
+    draw = rng.random()
+    if draw < LOAD_SHARE:
         yield "overload", "n1"
+    if LONG_LEASE_SHARES[0] < draw < LONG_LEASE_SHARES[1]:
+        yield "lengthen_leases", "n1"
     yield from rng.choice((_lease_game, _lease_game, _watch_game))(world, rng)
 
 

@@ -131,7 +131,7 @@ class Model:
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
         if not self._may(op, args):
             return "denied", None
-        if op == "renewed":  # it changes only the lease's owner, which fenced_leases.py judges by its effects
+        if op in ("renewed", "checkpoint"):  # fenced_leases.py and long_leases.py judge these by their effects
             return 0, None
         if op.startswith("replace_"):
             return self._replace(op.removeprefix("replace_"), *args)

@@ -30,6 +30,7 @@ from food.conditions.refusals import Reason
 from food.core.state.access import AccessControl
 from food.core.state.commands import (
     BACKUP_IMPORT_VERSION,
+    CHECKPOINT,
     CONFINEMENT_VERSION,
     IMPORT_OPS,
     LOG_VERSION,
@@ -304,7 +305,9 @@ def allows(running: Import, op: str) -> bool:
     import's end would overwrite those changes.
     """
     own = REPLACE_OPS if running.is_replacing else IMPORT_OPS
-    return op in ("open", "close", RENEWED, *own) or (op == "auth" and not running.users and not running.is_awaited)
+    if op in ("open", "close", RENEWED, CHECKPOINT, *own):  # a renewal may have to clear a checkpoint
+        return True
+    return op == "auth" and not running.users and not running.is_awaited
 
 
 def serves(running: Import, op: object) -> bool:

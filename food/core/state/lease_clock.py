@@ -1,9 +1,10 @@
-"""The primary's timers of the leases (protocol.md, K1 to K4).
+"""The primary's timers of the leases (protocol.md, K1 to K4, and K10).
 
 Only the primary tracks a lease's remaining time, and it expires a lease by appending a `revoke` to the log. So clocks
 decide when a lease expires, but cannot make replicas differ.
 
 - A new primary resets every lease to its full TTL, because it does not know which renewals its predecessor confirmed.
+  Only a long lease may have a *checkpoint* in the log, which says that less remains.
 - A primary confirms a renewal like a linearizable read, so a deposed primary confirms none.
 - Once the primary has appended a lease's revoke to the log, the lease cannot be renewed.
 
@@ -12,7 +13,7 @@ Only the quota limits the number of leases, so no step here may visit them all.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 
@@ -27,6 +28,11 @@ VISITED_MAX = 5_000  # timers that one check starts after a promotion, and timer
 # One check expires leases with about this many keys in total, because every node deletes them in one loop iteration.
 # Each lease counts as LEASE_COST_KEYS keys in addition to its own.
 EXPIRED_KEYS_MAX, LEASE_COST_KEYS = 10_000, 10
+# A lease of more than twice this TTL gets a checkpoint after each such time without a renewal. A new primary grants at
+# least this time, so that a holder can renew after the outage.
+CHECKPOINT_MS = 300_000
+CHECKPOINT_SLOTS = 30  # checkpoints are due only so many times in CHECKPOINT_MS, so that many share a log entry
+CHECKPOINTS_MAX = 2_000  # in one log entry
 
 
 class Timers:
@@ -70,16 +76,22 @@ class LeaseClock:
     A renewal changes only the lease's countdown. Its timer then fires too early, and is set again.
     """
 
-    def __init__(self, leases: LeaseTable):
-        """Track `leases`, which must be the state's live table and not a copy."""
+    def __init__(self, leases: LeaseTable, checkpoint_of: Callable[[int], int] = lambda _: 0):
+        """Track `leases`, which must be the state's live table and not a copy.
+
+        `checkpoint_of` returns the newest checkpoint of the lease with an ID, applied or not, or 0 if it has none.
+        """
+        self._checkpoint_of = checkpoint_of
+        self._next_checkpoints_ms: int | None = None
         self._leases = leases
         self._next_check_ms: int | None = None  # when to check for expired leases next
         self.restart()
 
     def restart(self) -> None:
-        """Give every lease its full TTL again, counted from the next check. No revoke of ours may be in flight."""
+        """Give every lease the time that a new primary would, from the next check. No revoke may be in flight."""
         self._countdowns: dict[int, Countdown] = {}  # by lease ID
         self._expiry_timers = Timers()
+        self._checkpoint_timers = Timers()
         self._started_ms: int | None = None  # of the first check
         self._next_unstarted_id: int | None = ID_MIN  # from here on, the leases of that time have no timer yet
         self._new_ids: set[int] = set()  # of the later leases that have no timer yet
@@ -95,6 +107,7 @@ class LeaseClock:
             lease_id = self._changed_ids.pop()
             self._countdowns.pop(lease_id, None)
             self._expiry_timers.cancel(lease_id)
+            self._checkpoint_timers.cancel(lease_id)
             self._new_ids.add(lease_id)
 
     def _countdown(self, lease_id: int, lease: Lease, now_ms: int) -> Countdown:
@@ -103,6 +116,8 @@ class LeaseClock:
         if countdown := self._countdowns.get(lease_id):
             return countdown
         since_ms = now_ms if self._started_ms is None or lease_id in self._new_ids else self._started_ms
+        if checkpoint_ms := self._checkpoint_of(lease_id):
+            return Countdown(since_ms + max(checkpoint_ms, CHECKPOINT_MS))
         return Countdown(since_ms + lease.ttl_ms)
 
     def _start_timers(self, now_ms: int) -> None:
@@ -118,7 +133,13 @@ class LeaseClock:
             if lease := self._leases.get(lease_id):
                 countdown = self._countdowns[lease_id] = self._countdown(lease_id, lease, now_ms)
                 self._expiry_timers.set(lease_id, countdown.expires_ms)
+                if lease.ttl_ms > 2 * CHECKPOINT_MS:
+                    self._set_checkpoint_timer(lease_id, now_ms)
         self._new_ids.clear()
+
+    def _set_checkpoint_timer(self, lease_id: int, since_ms: int) -> None:
+        due_ms = since_ms + CHECKPOINT_MS
+        self._checkpoint_timers.set(lease_id, due_ms + -due_ms % (CHECKPOINT_MS // CHECKPOINT_SLOTS))
 
     def tick(self, now_ms: int, granting: Container[int] = (), ending_early: Iterable[int] = ()) -> list[int]:
         """Return the IDs of newly expired leases. The caller must verify them, and append their revokes to the log.
@@ -159,14 +180,42 @@ class LeaseClock:
             else:
                 yield lease_id
 
+    def take_due_checkpoints(self, now_ms: int, granting: Container[int]) -> dict[int, int]:
+        """Return the remaining time in ms, by ID, of the next leases that need a checkpoint.
+
+        Those in `granting` must wait as in `tick`, or a new lease would get the checkpoint of a former one with its ID.
+        """
+        if self._next_checkpoints_ms is not None and now_ms < self._next_checkpoints_ms:
+            return {}
+        self._next_checkpoints_ms = now_ms + EXPIRY_CHECK_MS
+        self._forget_changed()
+        remaining_ms = {}
+        for lease_id in islice(self._checkpoint_timers.take_due(now_ms), CHECKPOINTS_MAX):
+            lease = self._leases.get(lease_id)
+            if lease is None or not self.has_time_left(lease_id, now_ms):
+                self._set_checkpoint_timer(lease_id, now_ms)  # a renewal may still precede the revoke
+                continue
+            expires_ms = self._countdowns[lease_id].expires_ms
+            renewed_ms = expires_ms - lease.ttl_ms
+            if now_ms < renewed_ms + CHECKPOINT_MS:
+                self._set_checkpoint_timer(lease_id, renewed_ms)
+            elif lease_id in granting:
+                self._checkpoint_timers.set(lease_id, now_ms + EXPIRY_CHECK_MS)
+            else:
+                remaining_ms[lease_id] = expires_ms - now_ms
+                self._set_checkpoint_timer(lease_id, now_ms)
+        return remaining_ms
+
     def has_time_left(self, lease_id: int, now_ms: int) -> bool:
         countdown = self._countdowns.get(lease_id)
         return countdown is not None and countdown.expires_ms > now_ms
 
     def needs_tick(self, now_ms: int) -> bool:
-        """Return whether a check is needed: a lease may have expired, or has no timer yet."""
+        """Return whether a check is needed: a lease has no timer yet, or one is due."""
         has_unstarted = self._changed_ids or self._new_ids or (self._leases and self._next_unstarted_id is not None)
-        return bool(has_unstarted) or self._expiry_timers.is_any_due(now_ms)
+        return (
+            bool(has_unstarted) or self._expiry_timers.is_any_due(now_ms) or self._checkpoint_timers.is_any_due(now_ms)
+        )
 
     def on_renewal(self, lease_id: int, now_ms: int) -> None:
         """Reset a lease to its full TTL when a renewal request arrives.

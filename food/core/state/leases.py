@@ -1,6 +1,7 @@
 """Leases: keys that are deleted when their holder stops renewing.
 
-A lease, its TTL and its keys are part of the replicated state. The remaining time is not: see lease_clock.py.
+A lease, its TTL and its keys are part of the replicated state. The remaining time is not, except in the
+checkpoints of long leases: see lease_clock.py.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class Lease:
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
     owner: Owner = NO_OWNER
+    checkpoint_ms: int = 0  # at most this much of a confirmed TTL remains; 0 without a checkpoint
     added_hash: int = field(default=0, compare=False)  # what the state hash got for it; differs from `hash` if damaged
     keys_bytes: int = field(default=0, compare=False)  # the total length of `keys`
 
@@ -70,7 +72,9 @@ class Lease:
     def hash(self, lease_id: int) -> int:
         """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""
         owner = b" %d %b" % (self.owner.has_renewed, self.owner.boot) if self.owner.boot else b""
-        digest = blake2b(b"lease %d %d%b" % (lease_id, self.ttl_ms, owner), digest_size=HASH_BYTES).digest()
+        checkpoint = b"/%d" % self.checkpoint_ms if self.checkpoint_ms else b""
+        text = b"lease %d %d%b%b" % (lease_id, self.ttl_ms, checkpoint, owner)
+        digest = blake2b(text, digest_size=HASH_BYTES).digest()
         return int.from_bytes(digest, "big")
 
 
@@ -150,7 +154,7 @@ def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
     """Encode storage record -n, which holds the leases with IDs n and -n; None if neither exists.
 
     The format is lease n alone, or [lease n or nil, lease -n]. A lease is its TTL, or [TTL, boot token, has renewed] if
-    it has an owner. Keys are not stored here: each row names its lease.
+    it has an owner. A checkpoint is a fourth item of that list. Keys are not stored here: each row names its lease.
     """
     positive, negative = (lease and _stored_form(lease) for lease in (leases.get(-record), leases.get(record)))
     packed: bytes = msgpack.packb(positive if negative is None else [positive, negative])
@@ -158,12 +162,14 @@ def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
 
 
 def _stored_form(lease: Lease) -> object:
+    if lease.checkpoint_ms:
+        return [lease.ttl_ms, *lease.owner, lease.checkpoint_ms]
     return [lease.ttl_ms, *lease.owner] if lease.owner.boot else lease.ttl_ms
 
 
 def unpack_record(record: int, data: bytes) -> dict[int, Lease]:
     """Decode a lease record into leases without keys, by ID. Raise ValueError if it is malformed."""
-    match unpack_one(data, 3):
+    match unpack_one(data, 4):
         case [None, negative]:
             stored = {record: negative}
         case [positive, negative]:
@@ -177,10 +183,12 @@ def _parse_lease(lease_id: int, fields: Any) -> Lease:
     match fields:
         case [ttl_ms, bytes(boot), bool(has_renewed)] if boot:
             lease = Lease(ttl_ms, owner=Owner(boot, has_renewed))
+        case [ttl_ms, bytes(boot), bool(has_renewed), checkpoint_ms] if is_uint63(checkpoint_ms):
+            lease = Lease(ttl_ms, owner=Owner(boot, has_renewed), checkpoint_ms=checkpoint_ms)
         case ttl_ms:
             lease = Lease(ttl_ms)
     if not (is_int64(lease_id) and is_uint63(lease.ttl_ms)):
-        raise ValueError("a stored lease record is damaged: its ID, TTL or owner is invalid")
+        raise ValueError("a stored lease record is damaged: its ID, TTL, owner or checkpoint is invalid")
     return lease
 
 
