@@ -446,9 +446,9 @@ def overload(node: Node) -> None:
 
 
 @action
-def lengthen_leases(node: Node) -> None:
-    """Make all further leases long enough to get checkpoints."""
-    node.world.has_long_leases = True
+def set_checkpoint_interval(node: Node, interval_ms: int) -> None:
+    """Give all nodes a short interval, so that the clients' leases count as long."""
+    node.world.checkpoint_ms = interval_ms
 
 
 # --- Pacemaker ---

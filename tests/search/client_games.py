@@ -20,24 +20,21 @@ from search.world import World
 
 MOVE_COUNTS = (1, 1, 1, 1, 2, 3, 6)
 LOAD_SHARE = 0.5  # of games
-LONG_LEASE_SHARES = (0.4, 0.8)  # a range of the same draw, so some of these games are under load
 BACKLOGS = (2, 3, 4, 8)  # numbers of requests, under load
 EXPIRY_ROUNDS = 5
 LONG_ROUND_MS = 900  # too short for a takeover
 RETURN_ROUNDS = 4
 HISTORY_BYTES, REPLY_BYTES = (1_000, 4_000, 1_000_000), (1, 1, 200, 1_000_000)
 LONG_ISOLATION_MS = 4_000
+CHECKPOINT_INTERVALS_MS = (TTL_MS // 8, TTL_MS // 2 - 100, TTL_MS // 2 - 100)
 ENTRY_MESSAGES = ("Append", "FetchReply", "Chunk")
 
 Move = Callable[[Node, list[Node], Random], Iterator[Action]]  # it gets the primary, and all nodes
 
 
 def client_game(world: World, rng: Random) -> Iterator[Action]:
-    draw = rng.random()
-    if draw < LOAD_SHARE:
+    if rng.random() < LOAD_SHARE:
         yield "overload", "n1"
-    if LONG_LEASE_SHARES[0] < draw < LONG_LEASE_SHARES[1]:
-        yield "lengthen_leases", "n1"
     yield from rng.choice((_lease_game, _lease_game, _watch_game))(world, rng)
 
 
@@ -56,6 +53,32 @@ def _lease_game(world: World, rng: Random) -> Iterator[Action]:
         moves += [_await_expiry, _precede_expiry, _precede_expiry] * 2
     for move in (*rng.choices(moves, k=rng.choice(MOVE_COUNTS)), _outlast_hold):
         yield from _play_move(move, _requests, nodes, rng)
+
+
+def long_lease_game(world: World, rng: Random) -> Iterator[Action]:
+    """Take a lock that gets checkpoints, let its holder race with the timers, change the primary, and test the lock."""
+    nodes = list(world.nodes.values())
+    primary = next(node for node in nodes if node.leads)
+    holder = rng.choice((REMOTE, REMOTE, primary.name))
+    checkpoint_ms = rng.choice(CHECKPOINT_INTERVALS_MS)
+    yield "set_checkpoint_interval", primary.name, checkpoint_ms
+    for kind in ("lock", "renew"):
+        yield kind, primary.name, holder
+        yield from exchange(nodes)
+    yield from healthy_round(nodes, ROUND_MS)
+    yield from _pass_time(nodes, checkpoint_ms + rng.choice((0, ROUND_MS)))  # until just before or after the timer
+    racing = [("tick", primary.name, ROUND_MS), (rng.choice(("renew", "renew", "relock")), primary.name, holder)]
+    if rng.random() < 0.2:
+        racing.append(rng.choice(lease_requests(primary)))
+    yield from rng.sample(racing, len(racing))
+    yield from [("tick", node.name, ROUND_MS) for node in nodes if node is not primary]
+    lost_types = rng.choice(((), ENTRY_MESSAGES, ENTRY_MESSAGES))
+    for step in exchange(nodes):
+        yield (*step, QUEUE_MAX, lost_types) if step[0] == "receive" else step
+    if rng.random() < 0.3:
+        yield from healthy_round(nodes, ROUND_MS)
+    for move in (rng.choice((_move_role, _lose_primary, _lose_primary)), _outlast_hold):
+        yield from _play_move(move, lambda *_: iter(()), nodes, rng)
 
 
 def _watch_game(world: World, rng: Random) -> Iterator[Action]:

@@ -12,7 +12,7 @@ from random import Random
 from search import checkpoints
 from search.actions import Action
 from search.archive import Archive
-from search.client_games import client_game
+from search.client_games import client_game, long_lease_game
 from search.configurations import Configuration
 from search.end_games import end_game, has_disagreement, is_pair
 from search.fault_games import fault_game
@@ -39,7 +39,7 @@ STEPS_PER_THEMED_END_GAME = 60  # themes multiply the states, which get their en
 STEPS_PER_REPAIR, STEPS_PER_CLIENT_GAME, STEPS_PER_TAKEOVER_GAME = 500, 200, 500
 STEPS_PER_FAULT_GAME = STEPS_PER_PLANNED_CHANGE = 200
 STEPS_PER_LIMPING_GAME = 600
-STEPS_PER_SAVING_GAME = 300
+STEPS_PER_SAVING_GAME = STEPS_PER_LONG_LEASE_GAME = 300
 HEALTHY_GAME_SHARE = 0.7  # of client games and takeover games, which begin in the healthy cluster
 GC_THRESHOLDS = (50_000, 50, 1_000)  # the archive only grows, and scanning it often would take most of the time
 
@@ -56,6 +56,7 @@ class Explorer:
         self._change_rng = Random(f"{configuration.name} {seed} changes")
         self._limp_rng = Random(f"{configuration.name} {seed} limps")
         self._saving_rng = Random(f"{configuration.name} {seed} saves")
+        self._long_lease_rng = Random(f"{configuration.name} {seed} long leases")
         self._archives = defaultdict[tuple[str, ...], Archive](Archive)  # by the themes that their traces may use
         self._end_game_counts: dict[object, int] = {}  # by durable state; it has all that were seen
         self._tried_losses: set[object] = set()
@@ -98,6 +99,8 @@ class Explorer:
             self._play(Run(self.configuration, self._start), limping_game, self._limp_rng)
         if self._take_turn("saving", STEPS_PER_SAVING_GAME):
             self._play(Run(self.configuration, self._start), saving_game, self._saving_rng)
+        if "clients" in self.configuration.rare_themes and self._take_turn("long lease", STEPS_PER_LONG_LEASE_GAME):
+            self._play(Run(self.configuration, self._start), long_lease_game, self._long_lease_rng)
 
     def _take_turn(self, name: str, period_steps: int) -> bool:
         """Return whether something that happens once in so many steps is due, and if so, count it."""

@@ -122,8 +122,6 @@ def _leases(node: Node) -> tuple[Any, ...]:
         if primary and (countdown := primary.leases._countdowns.get(lease_id)):
             timer = "early" if countdown.expires_ms - node.now_ms > lease.ttl_ms // 2 else "late"
             timer = "revoked" if countdown.revoked else timer
-            timer += " logging" * (lease_id in primary._checkpoints._unapplied)
-        timer += " checkpoint" * bool(lease.checkpoint_ms)
         kinds.add((bool(lease.owner.boot), lease.owner.boot == node.boot, lease.owner.has_renewed, timer))
     return tuple(sorted(kinds))
 

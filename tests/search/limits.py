@@ -16,9 +16,6 @@ from food.core.state import historical_reads, lease_clock, machine, recent_chang
 
 DELAYED_BYTES_MIN = 40  # between the sizes of a put and of a transaction
 
-# From the action `lengthen_leases` on, the clients' TTL counts as long, and one slow round precedes a checkpoint.
-LONG_LEASES: Limits = {(lease_clock, "CHECKPOINT_MS"): 450}
-
 UNDER_LOAD: Limits = {
     # Requests that wait
     (bulk_writes, "BULK_WORK_MIN"): 1,  # most leases have one key, and their revokes must wait too

@@ -10,11 +10,12 @@ from simulator.limits import bounded
 from simulator.witness import Witnesses
 
 from food.core.raft.messages import START, Epoch, MemberList
+from food.core.state import lease_clock
 from food.core.state.machine import Result
 from food.shared.wire.witness import Record, unpack_record
 from search.clients import Clients, Request
 from search.configurations import WITNESSES, Configuration
-from search.limits import LONG_LEASES, UNDER_LOAD
+from search.limits import UNDER_LOAD
 from search.node import Node
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ class World:
         # What has happened since the cluster was healthy that may prevent a takeover, or None.
         self.takeover_excuse: Excuse | None = Excuse.NO_TAKEOVER
         self.is_overloaded = False
-        self.has_long_leases = False
+        self.checkpoint_ms = 0  # replaces the real interval of the leases' checkpoints
         self.has_slow_disks = False  # saves stay in flight where the core allows it
         self.read_rounds: dict[Epoch, int] = {}  # the newest that each epoch's primary has published
         self.service: Service | None = None  # set once a correct Pacemaker manages the cluster
@@ -50,7 +51,9 @@ class World:
 
     def limits(self) -> AbstractContextManager[None]:
         """Return a context in which the core has this world's limits."""
-        limits = (UNDER_LOAD if self.is_overloaded else {}) | (LONG_LEASES if self.has_long_leases else {})
+        limits = UNDER_LOAD if self.is_overloaded else {}
+        if self.checkpoint_ms:
+            limits = limits | {(lease_clock, "CHECKPOINT_MS"): self.checkpoint_ms}
         return bounded(limits) if limits else nullcontext()
 
     def memberships(self) -> list[MemberList]:
