@@ -18,6 +18,7 @@ pytestmark = pytest.mark.quick
 
 TAKEOVER_MS = 1_000
 STEP_MS = 25
+READMISSION_MS = 7_000
 KILL_MS, POWER_LOSS_MS = 100, 600  # by then, writes go on
 
 
@@ -196,6 +197,23 @@ def test_a_host_that_vanishes_briefly_returns_without_a_probation(victim):
         hosts.run(100)
         assert not n1.probation.node(hosts.sim.now) and not n1.leadership.deposed
     assert n1.leadership.state is RoleState.PRIMARY and len(n1.local.voters) == 2
+
+
+def test_a_false_verdict_just_before_a_move_leaves_a_node_that_serves():
+    hosts = Hosts()
+    hosts.refusing.add("n2")
+    hosts.sim.replica("n1").probe.on_connection_closed(hosts.sim.node("n1").now)
+    hosts.cut(KILL_MS)
+    hosts.refusing.clear()
+    assert len(hosts.sim.replica("n1").local.voters) == 1
+    hosts.sim.demote("n1")
+    hosts.sim.run(500)
+    hosts.sim.promote("n2")  # it may fail, because n2 is no member
+    hosts.sim.run(READMISSION_MS)  # O13
+    hosts.sim.demote("n2")
+    hosts.sim.promote("n2")
+    hosts.run(100)
+    assert hosts.takes_write("n2")
 
 
 def test_a_host_that_stays_away_for_takeover_ms_gets_a_probation():
