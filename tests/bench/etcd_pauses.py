@@ -21,7 +21,7 @@ from lab import Lab, layout, packages
 from lab.host_process import HostProcess
 
 WRITER = Path(__file__).with_name("etcd_writer.py")
-CLIENT_PORT, PEER_PORT = 2379, 2380
+CLIENT_PORT, PEER_PORT, TLS_PORT = 2379, 2380, 2382
 QUIET_S = 0.5  # before and after an event
 WAIT_S = 60.0
 
@@ -40,12 +40,21 @@ def measure(rounds: dict[str, int], directory: Path) -> dict[str, Any]:
 
 
 class Members:
-    """An etcd cluster with one member on each of these hosts of a lab. `prefix` begins each member's command."""
+    """An etcd cluster with one member on each of these hosts of a lab. `prefix` begins each member's command.
+
+    With `has_tls`, each member also serves TLS_PORT, with the certificates in `directory`.
+    """
 
     def __init__(
-        self, lab: Lab, hosts: Sequence[str], directory: Path, stack: contextlib.ExitStack, prefix: Sequence[str] = ()
+        self,
+        lab: Lab,
+        hosts: Sequence[str],
+        directory: Path,
+        stack: contextlib.ExitStack,
+        prefix: Sequence[str] = (),
+        has_tls: bool = False,
     ) -> None:
-        self._prefix = prefix
+        self._prefix, self._has_tls = prefix, has_tls
         self._lab, self._directory, self._stack = lab, directory, stack
         self._addresses = {
             host: layout.CLIENT_ADDRESS if host == layout.CLIENT else lab.address(host) for host in hosts
@@ -71,9 +80,10 @@ class Members:
     def boot(self, node: str) -> None:
         """Boot a node that has lost power, and start its member."""
         self._lab.start(node)
-        self._restart(node)
+        self.restart(node)
 
-    def _restart(self, node: str) -> None:
+    def restart(self, node: str) -> None:
+        """Start a member again, once its process has exited."""
         self._processes[node].wait()
         self._start(node)
 
@@ -81,7 +91,13 @@ class Members:
         client, peer = self._url(node), self._url(node, PEER_PORT)
         cluster = ",".join(f"{other}={self._url(other, PEER_PORT)}" for other in self._addresses)
         argv = [self._etcd, "--name", node, "--data-dir", "/var/lib/food/etcd", "--initial-cluster", cluster]
-        argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        listened = client
+        if self._has_tls:
+            listened += f",https://{self._addresses[node]}:{TLS_PORT}"
+            for option, name in {"cert": "node.pem", "key": "node.key", "trusted-ca": "ca.pem"}.items():
+                self._lab.run(node, ["tee", f"/etc/{name}"], input=(self._directory / name).read_text())
+                argv.append(f"--{option}-file=/etc/{name}")
+        argv += ["--listen-client-urls", listened, "--advertise-client-urls", client]
         argv += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         with (self._directory / f"etcd-{node}.log").open("a") as log:
             process = self._lab.popen(node, [*self._prefix, *argv], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -109,7 +125,7 @@ class Members:
     def move_leader(self, node: str) -> None:
         leader, ids = self.wait_leader()
         if leader != node:
-            self._cause("move", leader, ids[node])
+            self.cause("move", leader, ids[node])
             self._check_leader(node)
 
     def _check_leader(self, expected: str) -> None:
@@ -139,7 +155,7 @@ class Members:
                 if event == "restart":
                     self._restart_in_turn(successor, leader)  # the client knows only the follower, so that one stays
                 else:
-                    self._cause(event, leader, ids[successor])
+                    self.cause(event, leader, ids[successor])
                 wait_acknowledged(time.monotonic())
                 until = traces.watch(began) if event == "power_off" else time.monotonic()
             finally:
@@ -147,7 +163,7 @@ class Members:
         if event == "power_off":
             self.boot(leader)
         elif event == "kill":
-            self._restart(leader)
+            self.restart(leader)
         elif event == "move":
             self._check_leader(successor)
         trace = traces.trace(times(), traces.longest_gap(times(), began), until)
@@ -158,13 +174,13 @@ class Members:
         """Stop and start these members cleanly, one after the other. A leader that stops transfers its role."""
         for node in nodes:
             self._processes[node].terminate()
-            self._restart(node)
+            self.restart(node)
             self.wait_leader()
 
-    def _cause(self, event: str, leader: str, successor_id: int) -> None:
+    def cause(self, event: str, node: str, successor_id: int) -> None:
         if event == "move":
-            self._lab.run_client([self._etcdctl, "--endpoints", self._url(leader), "move-leader", f"{successor_id:x}"])
+            self._lab.run_client([self._etcdctl, "--endpoints", self._url(node), "move-leader", f"{successor_id:x}"])
         elif event == "kill":
-            self._processes[leader].kill()
+            self._processes[node].kill()
         else:
-            self._lab.kill(leader)
+            self._lab.kill(node)

@@ -67,14 +67,11 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
     return value | data[at] << shift, at + 1
 
 
-class Connection:
-    """A gRPC connection. Its methods raise BenchError when the server rejects a call."""
+class Http2:
+    """The state of a gRPC connection, without I/O. `feed` raises BenchError when the server rejects a call."""
 
     def __init__(self, endpoint: str):
-        host, _, port = endpoint.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), RESPONSE_TIMEOUT_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._endpoint = endpoint
+        self.endpoint = endpoint
         self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
         self._streams = itertools.count(1, 2)
         self._frames, self._rest = [PREFACE], b""
@@ -86,50 +83,27 @@ class Connection:
         self._frame(SETTINGS, 0, 0, struct.pack(">HL", INITIAL_WINDOW_SIZE, WINDOW))
         self._frame(WINDOW_UPDATE, 0, 0, WINDOW.to_bytes(4))
 
-    def close(self) -> None:
-        self.socket.close()
-
-    def call(self, path: str, request: bytes) -> bytes:
-        (response,) = self.calls(path, [request])
-        return response
-
-    def calls(self, path: str, requests: Iterable[bytes], at_once: int = 1) -> list[bytes]:
-        """Make the calls, up to `at_once` at a time. Return the responses in the order of their arrival."""
-        requests, sent = iter(requests), 0
-        responses: list[bytes] = []
-        while True:
-            for request in itertools.islice(requests, at_once - sent + len(responses)):
-                self.send(self.open(path), request)
-                sent += 1
-            if sent == len(responses):
-                return responses
-            responses += self.receive()
-
     def open(self, path: str) -> int:
         stream = next(self._streams)
-        headers = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", self._endpoint)]
+        headers = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", self.endpoint)]
         headers += [("content-type", "application/grpc"), ("te", "trailers")]
         self._frame(HEADERS, END_HEADERS, stream, self._encoder.encode(headers))
         self._windows[stream], self._received[stream] = self._first_window, bytearray()
         return stream
 
     def send(self, stream: int, message: bytes, last: bool = True) -> None:
-        """Queue a message. The next `receive` sends it."""
+        """Queue a message."""
         self._unsent.append((stream, b"\0" + len(message).to_bytes(4) + message, last))
 
-    def receive(self) -> list[bytes]:
-        """Send what is queued, wait for data, and return the messages that it completes."""
-        self._flush()
-        more = self.socket.recv(1 << 20)
-        if not more:
-            raise BenchError(f"{self._endpoint} closed the connection")
+    def feed(self, more: bytes) -> list[tuple[int, bytes]]:
+        """Return the messages that these received bytes complete, each with its stream."""
         data, at = self._rest + more, 0
-        messages: list[bytes] = []
+        messages: list[tuple[int, bytes]] = []
         while len(data) >= (end := at + FRAME_HEADER_BYTES + int.from_bytes(data[at : at + 3])):
             kind, flags, stream = struct.unpack_from(">BBL", data, at + 3)
             payload, at = data[at + FRAME_HEADER_BYTES : end], end
             if kind == DATA:
-                messages += self._on_data(stream, payload)
+                messages += ((stream, message) for message in self._on_data(stream, payload))
             else:
                 self._on_control_frame(kind, flags, stream, payload)
         self._rest = data[at:]
@@ -153,7 +127,7 @@ class Connection:
             if flags & END_STREAM:
                 del self._windows[stream], self._received[stream]
                 if headers.get("grpc-status") != "0":
-                    raise BenchError(f"{self._endpoint} refused a call: {headers.get('grpc-message')}")
+                    self._on_refusal(stream, f"{self.endpoint} refused a call: {headers.get('grpc-message')}")
         elif kind == SETTINGS and not flags & ACK:
             first = dict(struct.iter_unpack(">HL", payload)).get(INITIAL_WINDOW_SIZE, self._first_window)
             for opened in self._received:
@@ -164,13 +138,19 @@ class Connection:
             self._frame(PING, ACK, 0, payload)
         elif kind == WINDOW_UPDATE and stream in self._windows:
             self._windows[stream] += int.from_bytes(payload)
-        elif kind == GOAWAY or (kind == RST_STREAM and stream in self._received):
-            raise BenchError(f"{self._endpoint} ended a call or the connection: {payload!r}")
+        elif kind == RST_STREAM and stream in self._received:
+            self._on_refusal(stream, f"{self.endpoint} reset a call: {payload!r}")
+        elif kind == GOAWAY:
+            raise BenchError(f"{self.endpoint} ended the connection: {payload!r}")
+
+    def _on_refusal(self, stream: int, why: str) -> None:
+        raise BenchError(why)
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         self._frames.append(len(payload).to_bytes(3) + struct.pack(">BBL", kind, flags, stream) + payload)
 
-    def _flush(self) -> None:
+    def output(self) -> bytes:
+        """Return what is queued, as far as the server's windows admit it."""
         while self._unsent:
             stream, data, last = self._unsent[0]
             size = min(self._windows[0], self._windows[stream], FRAME_BYTES_MAX, len(data))
@@ -182,6 +162,43 @@ class Connection:
             self._unsent.popleft()
             if size < len(data):
                 self._unsent.appendleft((stream, data[size:], last))
-        if self._frames:
-            self.socket.sendall(b"".join(self._frames))
-            self._frames.clear()
+        frames, self._frames = self._frames, []
+        return b"".join(frames)
+
+
+class Connection(Http2):
+    """A blocking gRPC connection."""
+
+    def __init__(self, endpoint: str):
+        super().__init__(endpoint)
+        host, _, port = endpoint.rpartition(":")
+        self.socket = socket.create_connection((host, int(port)), RESPONSE_TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def close(self) -> None:
+        self.socket.close()
+
+    def call(self, path: str, request: bytes) -> bytes:
+        (response,) = self.calls(path, [request])
+        return response
+
+    def calls(self, path: str, requests: Iterable[bytes], at_once: int = 1) -> list[bytes]:
+        """Make the calls, up to `at_once` at a time. Return the responses in the order of their arrival."""
+        requests, sent = iter(requests), 0
+        responses: list[bytes] = []
+        while True:
+            for request in itertools.islice(requests, at_once - sent + len(responses)):
+                self.send(self.open(path), request)
+                sent += 1
+            if sent == len(responses):
+                return responses
+            responses += self.receive()
+
+    def receive(self) -> list[bytes]:
+        """Send what is queued, wait for data, and return the messages that it completes."""
+        if output := self.output():
+            self.socket.sendall(output)
+        more = self.socket.recv(1 << 20)
+        if not more:
+            raise BenchError(f"{self.endpoint} closed the connection")
+        return [message for _, message in self.feed(more)]

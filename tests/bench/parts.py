@@ -25,6 +25,7 @@ from lab import packages
 
 ON_LOOPBACK = ("small", "large", "tls", tables.ORDINARY_DISK)
 RECOMMENDED = (*setups.PAUSES, setups.ETCD_PAUSES)
+FULL_SIZE = (setups.FULL_SIZE, setups.ETCD_FULL_SIZE)
 PATRONI = (*setups.PATRONI, setups.ETCD_PATRONI)
 # The parts run in this order. The README's come first, and of those the most important.
 PARTS = tuple(
@@ -34,6 +35,7 @@ PARTS = tuple(
             setups.ETCD_PATRONI,
             *setups.PATRONI,
             *RECOMMENDED,
+            *FULL_SIZE,
             "limping",
             "tls",
             "idle",
@@ -41,8 +43,9 @@ PARTS = tuple(
         )
     )
 )
-SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "patroni": PATRONI}
-NEED_ETCD = (*ON_LOOPBACK, "limping", "idle", "kubernetes", setups.ETCD_PAUSES, setups.ETCD_PATRONI)
+SELECTIONS = {"readme": tables.README_PARTS, "recommended": RECOMMENDED, "full-size": FULL_SIZE, "patroni": PATRONI}
+ONLY_ETCD = (setups.ETCD_PAUSES, setups.ETCD_FULL_SIZE, setups.ETCD_PATRONI)
+NEED_ETCD = (*ON_LOOPBACK, "limping", "idle", "kubernetes", *ONLY_ETCD)
 # Odd numbers, so that the median is a pause that the plot can show.
 POWER_LOSSES = 3
 SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
@@ -64,6 +67,8 @@ def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
     software = _software(part)
     if part in setups.PAUSES:
         found = _recommended(part, short, directory)
+    elif part in FULL_SIZE:
+        found = _full_size(part, short, directory)
     elif part in PATRONI:
         found = _patroni(part, short, directory)
     else:
@@ -98,6 +103,13 @@ def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     if short:
         losses, rounds = 1, min(rounds, 1)
     return recommended.measure(recommended.Plan(setup, losses, rounds), directory)
+
+
+def _full_size(part: str, short: bool, directory: Path) -> dict[str, Any]:
+    from bench import full_size  # imported late, because it needs pyzmq
+
+    measure_store = full_size.measure_food if part == setups.FULL_SIZE else full_size.measure_etcd
+    return measure_store(full_size.SHORT if short else full_size.FULL, directory)
 
 
 def _patroni(part: str, short: bool, directory: Path) -> dict[str, Any]:

@@ -111,6 +111,20 @@ class SetupCluster(Cluster):
         if self.wait_ready() != node:
             raise BenchError(f"the promoted role did not stay on {node}")
 
+    @contextlib.contextmanager
+    def until_promotion(self) -> Iterator[float]:
+        """Yield the time, and wait after the body until a node has become primary.
+
+        This reads logs, because tools would slow the failover down.
+        """
+
+        def promotions() -> int:
+            return sum(times_logged(self, node, LEADS) for node in self.hosts)
+
+        before = promotions()
+        yield time.monotonic()
+        self.wait(lambda: promotions() > before, "a new primary")
+
     def bring_back(self, node: str) -> None:
         """Boot a node that has lost power, once it has been fenced."""
         self.lab.wait_fenced(node)
@@ -151,7 +165,7 @@ class Events:
         """Create the ban that `pcs resource move` creates, without the seconds that pcs needs around it."""
         old, command = self._cluster.wait_ready(), ["crm_resource", "--resource", self._cluster.clone]
         time.sleep(QUIET_S)
-        with self._until_promotion() as began:
+        with self._cluster.until_promotion() as began:
             self._lab.run(old, [*command, "--ban", "--promoted", "--node", old])
         self._record_gap("move", began)
         self._lab.run(old, [*command, "--clear"])
@@ -160,7 +174,7 @@ class Events:
         old = self._cluster.wait_ready()
         pid = self._cluster.daemon(old)
         time.sleep(QUIET_S)
-        with self._until_promotion() as began:
+        with self._cluster.until_promotion() as began:
             self._lab.signal_pids(old, "KILL", pid)
         self._record_gap("kill", began)
         self._cluster.wait_restarted(old, pid)
@@ -183,7 +197,7 @@ class Events:
         self.doctor_s.append(cluster.doctors_estimate_s(victim))
         time.sleep(traces.BEFORE_S)
         cluster.wait_for_heartbeat_phase(victim, heartbeat_share)
-        with self._until_promotion() as began:
+        with self._cluster.until_promotion() as began:
             self._lab.kill(victim)
         until = traces.watch(began)
         cluster.wait_primary_not(victim)  # after a takeover, the gap must also cover Pacemaker's promote
@@ -192,20 +206,6 @@ class Events:
         slowest = next(write.writer for write in acknowledged if write.end == gap[1])
         self.traces.append(traces.trace([write.end for write in acknowledged if write.writer == slowest], gap, until))
         cluster.bring_back(victim)
-
-    @contextlib.contextmanager
-    def _until_promotion(self) -> Iterator[float]:
-        """Yield the time, and wait after the body until a node has become primary.
-
-        This reads logs, because tools would slow the failover down.
-        """
-
-        def promotions() -> int:
-            return sum(times_logged(self._cluster, node, LEADS) for node in self._cluster.hosts)
-
-        before = promotions()
-        yield time.monotonic()
-        self._cluster.wait(lambda: promotions() > before, "a new primary")
 
     def _record_gap(self, event: str, began: float) -> tuple[float, float]:
         """Record and return the write gap of the event that started at `began`, once another node is primary."""

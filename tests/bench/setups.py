@@ -45,4 +45,5 @@ PATRONI = {
     "patroni-takeover": WITNESSED_PAIR.with_options(ETCD_PORT),
     "patroni-fenced-leases": WITNESSED_PAIR.with_options(ETCD_PORT, FENCED_LEASES),
 }
+FULL_SIZE, ETCD_FULL_SIZE = "full-size-food", "full-size-etcd"
 ETCD_PAUSES, ETCD_PATRONI = "recommended-etcd", "patroni-etcd"

@@ -22,6 +22,7 @@ PAGES = {
     "deploy/handbook/reference/figures.md": (
         "machine",
         "recommended",
+        "full-size",
         "patroni",
         "small",
         "tls",
@@ -45,6 +46,14 @@ PAUSE_COLUMNS = {
     "move": "Planned move",
     "restart": "Rolling restart",
 }
+FULL_SIZE_EVENTS = {  # by kind and role, in the order in which they occur
+    ("power_off", "primary"): "the primary's node loses power",
+    ("power_off", "backup"): "a backup node loses power",
+    ("kill", "primary"): "the primary's daemon is killed",
+    ("kill", "backup"): "a backup node's daemon is killed",
+    ("move", "primary"): "a planned move",
+    ("move_back", "primary"): "a move back",
+}
 README_EVENTS = {
     "power_off": "when a node loses power",
     "kill": "when the daemon is killed",
@@ -54,6 +63,7 @@ README_EVENTS = {
 README_SYSTEMS = ("gateway-pair", "etcd-grpc")  # in the order of the columns
 TOPICS = {  # by the prefix of their parts
     "recommended": "failovers",
+    "full-size": "failovers at full size",
     "patroni": "failovers of Patroni",
     "small": "small requests",
     "large": "large requests",
@@ -112,8 +122,9 @@ def block(name: str, results: Results) -> str:
     if name in ("machine", "headline"):
         summary = machine if name == "machine" else headline
         return summary(results) if results else "Not measured: run `tests/bench/figures`."
-    if name in ("recommended", "patroni"):
-        return (recommended if name == "recommended" else patroni)(results)
+    of_several_parts = {"recommended": recommended, "full-size": full_size, "patroni": patroni}
+    if name in of_several_parts:
+        return of_several_parts[name](results)
     if name not in results:
         return NOT_MEASURED.format(name)
     renderers = {"small": small, "tls": tls, "large": large, "idle": idle, "kubernetes": kubernetes}
@@ -230,6 +241,26 @@ def _doctors_estimate(result: Result) -> str:
     if not estimates_s or not all(estimates_s):
         return NO_SAMPLE
     return f"{statistics.median(estimates_s) * 1000:,.0f}"
+
+
+def full_size(results: Results) -> str:
+    parts = {setups.FULL_SIZE: "food", setups.ETCD_FULL_SIZE: "etcd"}
+    rows = []
+    for index, label in enumerate(FULL_SIZE_EVENTS.values()):
+        for part, program in parts.items():
+            if result := results.get(part):
+                rows.append([label, _version(result, program), *_full_size_cells(result["samples"][index])])
+    head = ["Event", "Store", "Leases lost", "All watches deliver", "Write gap, other nodes", "Write gap, that node"]
+    paragraphs = [_table(head, rows, text_columns=2)] if rows else []
+    return "\n\n".join(paragraphs + _not_measured(results, parts))
+
+
+def _full_size_cells(sample: Result) -> list[str]:
+    watches = f"{number(sample['watches_s'])} s"
+    if sample["silent_watches"]:
+        watches = f"{sample['silent_watches']:,} still silent after {watches}"
+    own_gap = "it is off" if sample["own_gap_s"] is None else f"{number(sample['own_gap_s'])} s"
+    return [f"{sample['lost_leases']:,}", watches, f"{number(sample['other_gap_s'])} s", own_gap]
 
 
 def patroni(results: Results) -> str:

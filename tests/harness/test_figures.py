@@ -73,6 +73,11 @@ def pauses(setup):
     }
 
 
+def full_size(**failed):
+    sample = {"lost_leases": 0, "watches_s": 3.04, "silent_watches": 0, "other_gap_s": 0.5, "own_gap_s": 0.52}
+    return {"samples": [sample | {"own_gap_s": None} | failed] + [sample] * (len(tables.FULL_SIZE_EVENTS) - 1)}
+
+
 def tls_rates():
     names = {"etcd-grpc": "etcd-tls", "gateway-grpc": "gateway-tls", "food": "etcd-tls-http-port"}
     found = rates()
@@ -102,6 +107,8 @@ FOUND = {
         "etcd": {key: {"per_second": 97.2, "pause_ms": 30} for key in tables.LIMPING_FAULTS},
     },
     "large": costs(),
+    setups.FULL_SIZE: full_size(lost_leases=6_647, watches_s=32, silent_watches=600),
+    setups.ETCD_FULL_SIZE: full_size(),
     **{part: pauses(setup) for part, setup in setups.PAUSES.items()},
     setups.ETCD_PAUSES: {
         "etcd_ms": {"move": [20], "kill": [1200], "restart": [60], "power_off": [1300]},
@@ -143,6 +150,13 @@ def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
     pair = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
     text = tables.block("recommended", pair)
     assert "| 180 | not measured |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+
+
+def test_a_failover_at_full_size_shows_lost_leases_and_silent_watches_beside_etcd():
+    assert tables.block("full-size", RESULTS).splitlines()[2:4] == [
+        "| the primary's node loses power | food 2.0 | 6,647 | 600 still silent after 32 s | 0.50 s | it is off |",
+        "| the primary's node loses power | etcd 3.5.9 | 0 | 3.0 s | 0.50 s | it is off |",
+    ]
 
 
 def headline(results):
