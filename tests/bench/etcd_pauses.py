@@ -1,4 +1,4 @@
-"""Measures how long etcd's writes pause when its leader is moved, killed, restarted or lost, for tests/bench/figures.
+"""Measures how long etcd's writes pause when a member is moved, killed, restarted or lost, for tests/bench/figures.
 
 Three members with default timeouts run on the lab's nodes, so that a lost node falls silent as it does for food.
 """
@@ -136,6 +136,7 @@ class Members:
         """Cause the event, and return the trace of a follower's client."""
         leader, ids = self.wait_leader()
         follower, successor = (node for node in self._addresses if node != leader)
+        victim = successor if event.startswith("backup_") else leader
         path = self._directory / "acknowledgements"
 
         def times() -> list[float]:
@@ -155,15 +156,15 @@ class Members:
                 if event == "restart":
                     self._restart_in_turn(successor, leader)  # the client knows only the follower, so that one stays
                 else:
-                    self.cause(event, leader, ids[successor])
+                    self.cause(event, victim, ids[successor])
                 wait_acknowledged(time.monotonic())
                 until = traces.watch(began) if event == "power_off" else time.monotonic()
             finally:
                 writer.kill()
-        if event == "power_off":
-            self.boot(leader)
-        elif event == "kill":
-            self.restart(leader)
+        if event in ("power_off", "backup_off"):
+            self.boot(victim)
+        elif event in ("kill", "backup_kill"):
+            self.restart(victim)
         elif event == "move":
             self._check_leader(successor)
         trace = traces.trace(times(), traces.longest_gap(times(), began), until)
@@ -180,7 +181,7 @@ class Members:
     def cause(self, event: str, node: str, successor_id: int) -> None:
         if event == "move":
             self._lab.run_client([self._etcdctl, "--endpoints", self._url(node), "move-leader", f"{successor_id:x}"])
-        elif event == "kill":
+        elif event in ("kill", "backup_kill"):
             self._processes[node].kill()
         else:
             self._lab.kill(node)

@@ -48,7 +48,7 @@ ONLY_ETCD = (setups.ETCD_PAUSES, setups.ETCD_FULL_SIZE, setups.ETCD_PATRONI)
 NEED_ETCD = (*ON_LOOPBACK, "limping", "idle", "kubernetes", *ONLY_ETCD)
 # Odd numbers, so that the median is a pause that the plot can show.
 POWER_LOSSES = 3
-SCATTERED_POWER_LOSSES = 5  # where chance decides: etcd's election timeout, and the heartbeat of a quorum device
+SCATTERED_FAULTS = 5  # where chance decides: probes, etcd's election timeout, and the heartbeat of a quorum device
 ROUNDS = 3  # of a move, a kill and a rolling restart
 PATRONI_POWER_LOSSES = 2  # each takes more than a minute, and timers decide the pause
 COMPARED = ("small", "large", "stalls", "failovers")
@@ -97,12 +97,15 @@ def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
     setup = setups.PAUSES[part]
-    losses, rounds = POWER_LOSSES, ROUNDS
-    if setup.has_quorum_device:
-        losses, rounds = SCATTERED_POWER_LOSSES, 0  # it matters only for a power loss
+    losses, kills, rounds = POWER_LOSSES, ROUNDS, ROUNDS
+    if setups.TAKEOVER in setup.options:
+        losses = kills = SCATTERED_FAULTS
+    elif setup.has_quorum_device:
+        losses, kills, rounds = SCATTERED_FAULTS, 0, 0  # it matters only for a power loss
     if short:
-        losses, rounds = 1, min(rounds, 1)
-    return recommended.measure(recommended.Plan(setup, losses, rounds), directory)
+        losses, kills, rounds = 1, min(kills, 1), min(rounds, 1)
+    plan = recommended.Plan(setup, losses, kills, rounds, has_backup_faults=part == tables.DEFAULT_PAUSES)
+    return recommended.measure(plan, directory)
 
 
 def _full_size(part: str, short: bool, directory: Path) -> dict[str, Any]:
@@ -126,7 +129,8 @@ def _patroni(part: str, short: bool, directory: Path) -> dict[str, Any]:
 def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
     from bench import etcd_pauses
 
-    rounds = {"move": ROUNDS, "kill": ROUNDS, "restart": ROUNDS, "power_off": SCATTERED_POWER_LOSSES}
+    rounds = {"move": ROUNDS, "kill": ROUNDS, "restart": ROUNDS, "power_off": SCATTERED_FAULTS}
+    rounds |= {"backup_kill": ROUNDS, "backup_off": ROUNDS}
     return etcd_pauses.measure(dict.fromkeys(rounds, 1) if short else rounds, directory)
 
 
@@ -144,7 +148,8 @@ def compared_figures(part: str, short: bool, keys: int, directory: Path) -> Iter
     elif part == "stalls":
         yield from stalls.measure(keys, directory)
     else:
-        result = recommended.measure(recommended.Plan(setups.PAIR, 0, 1 if short else ROUNDS), directory)
+        rounds = 1 if short else ROUNDS
+        result = recommended.measure(recommended.Plan(setups.PAIR, 0, rounds, rounds), directory)
         for event in ("move", "kill", "restart"):
             yield from ((f"{event} on two nodes: write gap, ms", gap_ms) for gap_ms in result["food_ms"][event])
 

@@ -11,19 +11,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import setups, traces
+from bench import etcd_pauses, setups, traces
 from bench.setups import Setup
 from bench.systems import BenchError
 from cluster import recipes, takeovers
 from cluster.operations import Cluster, Load, check_loads
 from cluster.pairs import LEADS, times_logged, wait_served
-from lab import Lab, witness
+from lab import Lab, packages, witness
 from lab.clone import RESOURCE
 from support.history import write_gap
 
 WRITERS, READERS, RATE = 2, 1, 100
 QUIET_S = 0.5  # before an event, so that the tools that waited for the cluster have exited
 RESTART_TIMEOUT_S = 300.0
+REQUEST_TIMEOUT_S = 2.0  # of etcd's client: the gateway repeats a request after a failover, so the client need not
 HEARTBEAT_S = 8.0  # from corosync-qdevice to qnetd, with the default quorum.device.timeout
 
 
@@ -31,23 +32,31 @@ HEARTBEAT_S = 8.0  # from corosync-qdevice to qnetd, with the default quorum.dev
 class Plan:
     setup: Setup
     power_losses: int
-    rounds: int  # of a move, a kill and a rolling restart
+    kills: int
+    rounds: int  # of a move and a rolling restart
+    has_backup_faults: bool = False  # a backup node gets as many power losses and kills as the primary
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """Return the samples of one setup.
 
     `food_ms` has the write gaps by event, and `trace` the writes through the median power loss. `doctor_s` has the
-    doctor's estimate before each power loss.
+    doctor's estimate before each power loss. If the setup has an etcd port, `etcd_client_ms` has the gaps of a client
+    of that port in each fault.
     """
     with started(plan.setup, directory) as cluster:
         with cluster.load(writers=WRITERS, readers=READERS, rate=RATE) as load:
             events = Events(cluster, load)
             for number in range(plan.power_losses):
                 events.power_loss(cluster.hosts[number % len(cluster.hosts)], (number + 0.5) / plan.power_losses)
+                if plan.has_backup_faults:
+                    events.backup_power_loss()
+            for _ in range(plan.kills):
+                events.kill()
+                if plan.has_backup_faults:
+                    events.backup_kill()
             for _ in range(plan.rounds):
                 events.move()
-                events.kill()
                 events.restart()
         verdict = check_loads(load)
         if verdict.problems or verdict.lost or verdict.duplicated or verdict.stale:
@@ -55,6 +64,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     return {
         "options": plan.setup.options,
         "food_ms": events.gaps_ms,
+        "etcd_client_ms": events.etcd_client_ms,
         "doctor_s": events.doctor_s,
         "acknowledged": verdict.acknowledged,
         "trace": traces.median(events.traces),
@@ -158,6 +168,7 @@ class Events:
     def __init__(self, cluster: SetupCluster, load: Load) -> None:
         self._cluster, self._lab, self._load = cluster, cluster.lab, load
         self.gaps_ms: dict[str, list[int]] = {}  # by event
+        self.etcd_client_ms: dict[str, list[int]] = {}  # by event
         self.doctor_s: list[float | None] = []
         self.traces: list[traces.Trace] = []
 
@@ -173,11 +184,34 @@ class Events:
     def kill(self) -> None:
         old = self._cluster.wait_ready()
         pid = self._cluster.daemon(old)
-        time.sleep(QUIET_S)
-        with self._cluster.until_promotion() as began:
-            self._lab.signal_pids(old, "KILL", pid)
-        self._record_gap("kill", began)
+        with self._etcd_client("kill", old):
+            time.sleep(QUIET_S)
+            with self._cluster.until_promotion() as began:
+                self._lab.signal_pids(old, "KILL", pid)
+            self._record_gap("kill", began)
         self._cluster.wait_restarted(old, pid)
+
+    def backup_kill(self) -> None:
+        victim = self._other_than(self._cluster.wait_ready())
+        pid = self._cluster.daemon(victim)
+        with self._etcd_client("backup_kill", victim):
+            time.sleep(QUIET_S)
+            began = time.monotonic()
+            self._lab.signal_pids(victim, "KILL", pid)
+            time.sleep(QUIET_S)
+            self._record_gap("backup_kill", began)
+        self._cluster.wait_restarted(victim, pid)
+
+    def backup_power_loss(self) -> None:
+        victim = self._other_than(self._cluster.wait_ready())
+        with self._etcd_client("backup_off", victim):
+            time.sleep(QUIET_S)
+            began = time.monotonic()
+            self._lab.kill(victim)
+            time.sleep(traces.BEFORE_S)
+            self._lab.wait_fenced(victim)
+            self._record_gap("backup_off", began)
+        self._cluster.bring_back(victim)
 
     def restart(self) -> None:
         """Restart food on one node after the other, as in an upgrade."""
@@ -195,17 +229,41 @@ class Events:
         cluster = self._cluster
         cluster.move_primary(victim)
         self.doctor_s.append(cluster.doctors_estimate_s(victim))
-        time.sleep(traces.BEFORE_S)
-        cluster.wait_for_heartbeat_phase(victim, heartbeat_share)
-        with self._cluster.until_promotion() as began:
-            self._lab.kill(victim)
-        until = traces.watch(began)
-        cluster.wait_primary_not(victim)  # after a takeover, the gap must also cover Pacemaker's promote
-        gap = self._record_gap("power_off", began)
+        with self._etcd_client("power_off", victim):
+            time.sleep(traces.BEFORE_S)
+            cluster.wait_for_heartbeat_phase(victim, heartbeat_share)
+            with cluster.until_promotion() as began:
+                self._lab.kill(victim)
+            until = traces.watch(began)
+            cluster.wait_primary_not(victim)  # after a takeover, the gap must also cover Pacemaker's promote
+            gap = self._record_gap("power_off", began)
         acknowledged = [write for write in self._load.history().writes if write.outcome == "ack"]
         slowest = next(write.writer for write in acknowledged if write.end == gap[1])
         self.traces.append(traces.trace([write.end for write in acknowledged if write.writer == slowest], gap, until))
         cluster.bring_back(victim)
+
+    def _other_than(self, node: str) -> str:
+        return next(other for other in self._cluster.hosts if other != node)
+
+    @contextlib.contextmanager
+    def _etcd_client(self, event: str, victim: str) -> Iterator[None]:
+        """Record the longest gap that a client of the etcd port on another node has during the body."""
+        if setups.ETCD_PORT not in self._cluster.setup.options:
+            yield
+            return
+        path = self._cluster.directory / "acknowledgements"
+        argv = [packages.PYTHON, "-u", str(etcd_pauses.WRITER), "127.0.0.1", str(etcd_pauses.CLIENT_PORT)]
+        argv.append(str(REQUEST_TIMEOUT_S))
+        with path.open("w") as output, self._lab.popen(self._other_than(victim), argv, stdout=output) as writer:
+            try:
+                self._cluster.wait(path.read_text, "a write through the etcd port")
+                yield
+                ended = time.monotonic()
+            finally:
+                writer.kill()
+        first, last = traces.longest_gap([*map(float, path.read_text().split("\n")[:-1]), ended], 0)
+        self.etcd_client_ms.setdefault(event, []).append(round((last - first) * 1000))
+        self._cluster.log(f"{event}: etcd's client waited for {self.etcd_client_ms[event][-1]} ms")
 
     def _record_gap(self, event: str, began: float) -> tuple[float, float]:
         """Record and return the write gap of the event that started at `began`, once another node is primary."""

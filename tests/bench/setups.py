@@ -33,7 +33,7 @@ PAIR = Setup("two nodes", 2)
 
 # The order is that of the tables' rows.
 README_PAUSES = {
-    "recommended-witness-takeover": WITNESSED_PAIR,
+    "recommended-witness-takeover": WITNESSED_PAIR.with_options(ETCD_PORT),
     "recommended-three-nodes-takeover": Setup("three nodes", 3, (TAKEOVER,)),
     "recommended-two-nodes": PAIR,
 }

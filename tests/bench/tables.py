@@ -46,11 +46,17 @@ PAUSE_COLUMNS = {
     "move": "Planned move",
     "restart": "Rolling restart",
 }
+FAULT_ROWS = {
+    "power_off": "the primary's node loses power",
+    "backup_off": "a backup node loses power",
+    "kill": "the primary's daemon is killed",
+    "backup_kill": "a backup node's daemon is killed",
+}
 FULL_SIZE_EVENTS = {  # by kind and role, in the order in which they occur
-    ("power_off", "primary"): "the primary's node loses power",
-    ("power_off", "backup"): "a backup node loses power",
-    ("kill", "primary"): "the primary's daemon is killed",
-    ("kill", "backup"): "a backup node's daemon is killed",
+    ("power_off", "primary"): FAULT_ROWS["power_off"],
+    ("power_off", "backup"): FAULT_ROWS["backup_off"],
+    ("kill", "primary"): FAULT_ROWS["kill"],
+    ("kill", "backup"): FAULT_ROWS["backup_kill"],
     ("move", "primary"): "a planned move",
     ("move_back", "primary"): "a move back",
 }
@@ -226,11 +232,21 @@ def recommended(results: Results) -> str:
         acknowledged += result.get("acknowledged", 0)
     head = ["Write gap, ms", OPTIONS, "Samples", *columns.values(), "Doctor's estimate"]
     paragraphs = [_table(head, rows, text_columns=2)] if rows else []
+    paragraphs += _faults_by_client(results)
     if acknowledged:
         paragraphs.append(
             f"Of food's {acknowledged:,} acknowledged writes, none was lost or duplicated, and no read was stale."
         )
     return "\n\n".join(paragraphs + _not_measured(results, [*setups.PAUSES, setups.ETCD_PAUSES]))
+
+
+def _faults_by_client(results: Results) -> Iterator[str]:
+    """Yield the table of the default setup's faults on either node, if it and etcd have been measured."""
+    food, etcd = results.get(DEFAULT_PAUSES, {}), results.get(setups.ETCD_PAUSES, {})
+    if food.get("etcd_client_ms") and etcd:
+        columns = food["food_ms"], food["etcd_client_ms"], etcd["etcd_ms"]
+        rows = [[label, *(_spread(gaps_ms[event]) for gaps_ms in columns)] for event, label in FAULT_ROWS.items()]
+        yield _table(["Write gap, ms", "Default pair, food's client", "Default pair, etcd's client", "etcd"], rows)
 
 
 def _doctors_estimate(result: Result) -> str:

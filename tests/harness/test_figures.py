@@ -224,7 +224,7 @@ def test_the_plot_of_a_power_loss_has_the_medians_of_the_table():
         "etcd 3.5.9, three members": "1.3 s",
     }.items():
         assert next(text for text in texts[texts.index(name) :] if text and text.endswith(" s")) == pause
-    assert parts.POWER_LOSSES % 2 and parts.SCATTERED_POWER_LOSSES % 2
+    assert parts.POWER_LOSSES % 2 and parts.SCATTERED_FAULTS % 2
     assert traces.median([trace(3), trace(1), trace(2)])["gap_ms"] == 2_000
 
 
