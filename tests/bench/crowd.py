@@ -40,7 +40,7 @@ WATCH_BACKOFF_S = 0.1
 UNACKNOWLEDGED_MS_MAX = 2_000  # gRPC sets TCP_USER_TIMEOUT to DialKeepAliveTimeout
 CONNECT_S_MAX, RECONNECT_S = 5.0, 0.05
 PUTS_PER_TXN, TXNS_AT_ONCE = 100, 8
-PULSE_RETRY_S = 1.0  # etcd drops a write that it has forwarded to a lost leader
+PULSE_RETRY_S = 2.0  # etcd drops a write that it has forwarded to a lost leader
 WRITE_PERIOD_S, OPEN_WRITES_MAX = 0.02, 400
 NOISE = random.Random(1).randbytes(50_000).hex().encode()
 
@@ -295,8 +295,7 @@ class Crowd:
 
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                for first in range(0, len(keys), PUTS_PER_TXN):
-                    await write(first)
+                await asyncio.gather(*map(write, range(0, len(keys), PUTS_PER_TXN)))
                 await self._delivered.wait()
         link.transport.abort()
         return time.monotonic(), len(self._silent)
