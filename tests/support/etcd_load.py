@@ -46,6 +46,7 @@ CLIENTS = 4  # for each node and each of the two mixes
 LEASE_HOLDERS, WATCH_STREAMS, WATCHES_PER_STREAM = 3, 3, 2
 DEADLINE_S = 10.0  # longer than the gateway waits for a primary
 SHORT_DEADLINE_SHARE, SHORT_DEADLINE_S = 0.02, (0.001, 0.02)
+KEY_BYTES_MAX = 1_024
 DOWN_SHARE = 0.1  # these calls record when a port is closed
 RETRY_S = 0.1
 OBJECTS, PAGE_KEYS = 30, 8
@@ -187,14 +188,18 @@ class EtcdLoad:
             op, self.choose_connection(home), is_serializable=isinstance(op, Range) and self.r.random() < 0.2
         )
 
+    def general_key(self, key: bytes) -> bytes:
+        """Move a key into general/. A long one is cut, so that it is within the limit of every release."""
+        return key and (self.prefix + b"general/" + key)[:KEY_BYTES_MAX]
+
     def in_general(self, op: Op | Compare) -> Op | Compare:
         """Move a random request into general/, and give its puts unique values and the load's leases."""
         if isinstance(op, Txn):
             return Txn(*([*map(self.in_general, part)] for part in op))
-        start, end = self.span(b"general/")
-        op = op._replace(key=op.key and start + op.key)
+        op = op._replace(key=self.general_key(op.key))
         if not isinstance(op, Put):
-            return op._replace(range_end=end if op.range_end == TO_END else op.range_end and start + op.range_end)
+            _, end = self.span(b"general/")
+            return op._replace(range_end=end if op.range_end == TO_END else self.general_key(op.range_end))
         if op.lease in etcd_requests.LEASES:
             op = op._replace(lease=self.r.choice(self.leases))
         return op if op.ignore_value else op._replace(value=op.value + self.unique_value())
@@ -270,7 +275,7 @@ class EtcdLoad:
             return Watcher(self.watch_request(b"registry/") | options)
         request = self.watch_request(r.choice([b"general/", b"general/a", b"leased/", b"bulk/00", b"idle/"]))
         if r.random() < 0.3:
-            request |= {"key": self.prefix + b"general/" + r.choice(etcd_requests.KEYS), "range_end": b""}
+            request |= {"key": self.general_key(r.choice(etcd_requests.KEYS)), "range_end": b""}
         start = r.choice([0, min(self.newest, etcd_requests.near(r, self.general)), self.general.compacted])
         request |= {"start_revision": start, "prev_kv": r.random() < 0.5, "fragment": r.random() < 0.5}
         return Watcher(request | {"filters": FILTERS[r.choice(["", "", "put", "delete"])], "progress_notify": True})
