@@ -67,12 +67,12 @@ def long_lease_game(world: World, rng: Random) -> Iterator[Action]:
         yield from exchange(nodes)
     yield from healthy_round(nodes, ROUND_MS)
     yield from _pass_time(nodes, checkpoint_ms + rng.choice((0, ROUND_MS)))  # until just before or after the timer
-    racing = [("tick", primary.name, ROUND_MS), (rng.choice(("renew", "renew", "relock")), primary.name, holder)]
+    racing = [("tick", primary.name, ROUND_MS), (rng.choice(("renew", "relock")), primary.name, holder)]
     if rng.random() < 0.2:
         racing.append(rng.choice(lease_requests(primary)))
     yield from rng.sample(racing, len(racing))
     yield from [("tick", node.name, ROUND_MS) for node in nodes if node is not primary]
-    lost_types = rng.choice(((), ENTRY_MESSAGES, ENTRY_MESSAGES))
+    lost_types = rng.choice(((), ENTRY_MESSAGES))
     for step in exchange(nodes):
         yield (*step, QUEUE_MAX, lost_types) if step[0] == "receive" else step
     if rng.random() < 0.3:

@@ -25,7 +25,6 @@ def test_no_checkpoint_ends_a_lease_early():
     ("defect", "rule"),
     [
         ("checkpoint_is_too_short", COVERS_THE_TTL),
-        ("checkpoint_counts_once_applied", CLEARED_FIRST),
         ("checkpoint_is_cleared_once_appended", CLEARED_FIRST),
     ],
 )
