@@ -38,7 +38,7 @@ class RequestHeaders:
     query: str
     call: str  # the path without its version prefix, such as /v3/; "" if it has none
     host: str
-    has_origin: bool
+    origin: str | None  # the header Origin, if given
     token: str  # the header `token` or `authorization`; "" if there is neither
     grpc: bool
     encoding: str  # compression of gRPC messages; "" if none
@@ -81,7 +81,7 @@ def parse_headers(verb: bytes, target: bytes, host: bytes, headers: dict[bytes, 
         query=query,
         call=path.removeprefix(version),
         host=host.decode("latin-1"),
-        has_origin=b"origin" in headers,
+        origin=headers[b"origin"].decode("latin-1") if b"origin" in headers else None,
         token=token.decode("latin-1"),
         grpc=verb == b"POST" and bool(GRPC.match(headers.get(b"content-type", b""))),
         encoding="" if encoding == "identity" else encoding,

@@ -148,7 +148,7 @@ class GrpcCalls:
         """
         headers = stream.headers
         # Browsers never use HTTP/2 without TLS, or send gRPC without Origin. So the host name needs no check.
-        if refusal := self._peer.check_request("", headers.has_origin):
+        if refusal := self._peer.check_request(headers, allows_any_host=True):
             return self._refuse(stream, refusal)
         method = self._api.by_path.get(headers.path)
         if method is None:

@@ -162,7 +162,7 @@ class Http1:
         """Hand the connection over to a WebSocket, or refuse that and close it."""
         first_frames = bytes(self._requests.buffer)
         self._requests.clear()
-        if error := self.peer.check_request(request.headers.host, request.headers.has_origin):
+        if error := self.peer.check_request(request.headers):
             self.send_response(error_response(error))
         elif not HAS_WEBSOCKETS:
             self.send_response(text(501, NO_WEBSOCKETS))

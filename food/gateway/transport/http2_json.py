@@ -27,7 +27,7 @@ class JsonCalls:
 
         A refused request gets its error response here. An accepted one gets "100 Continue" if it expects that.
         """
-        if error := self._peer.check_request(stream.headers.host, stream.headers.has_origin):
+        if error := self._peer.check_request(stream.headers):
             Reply(self._streams, stream).send_response(error_response(error))
             # A refused client's streams must hold no memory, even if it does not read.
             if stream in self._streams.blocked:

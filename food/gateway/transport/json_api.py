@@ -77,7 +77,7 @@ async def handle_request(
 
     This must run in the request's own task. `timeout` is the value of the Grpc-Timeout header.
     """
-    if error := peer.check_request(headers.host, headers.has_origin):
+    if error := peer.check_request(headers):
         return reply.send_response(error_response(error, closes=True))
     try:
         if headers.verb != "POST" or not headers.call:

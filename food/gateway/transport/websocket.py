@@ -94,7 +94,10 @@ class WebSocket:
             self._cancel_call()
             if self._frames.state in (ConnectionState.OPEN, ConnectionState.REMOTE_CLOSING):
                 self._write(self._frames.send(event.response()))
-            self._transport.close()
+            if self._writable.is_set():
+                self._transport.close()
+            else:  # the transport would keep the unread response, which is no longer charged to the call
+                self._transport.abort()
         elif isinstance(event, Ping):
             self._unanswered_ping = event
             self.answer_ping()
@@ -145,8 +148,9 @@ class WebSocket:
             self.request_event.set()
 
     def _interrupt(self, error: EtcdError) -> None:
-        self._cancel_call()
-        if self._is_open:
+        self.received.clear()
+        if self._is_open:  # otherwise the call has responded, and must stay charged until that is sent
+            self._cancel_call()
             json_api.interrupt(self, self._has_begun, error)
 
     def _cancel_call(self) -> None:

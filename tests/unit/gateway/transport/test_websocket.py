@@ -39,12 +39,12 @@ def in_loop(test):
 class Client(Socket):
     """A connection on a fake transport, whose client has asked for a WebSocket to `method`."""
 
-    def __init__(self, method=ECHO, headers=None, api=None, early=()):
+    def __init__(self, method=ECHO, headers=None, api=None, early=(), tls=False):
         super().__init__()
         self.api = api or api_of({"call": method})
         self.frames = Connection(ConnectionType.CLIENT)
         self.events = []
-        self.connection = http1.Http1(self, self.api, Peer(loopback=True, hosts=["localhost"]))
+        self.connection = http1.Http1(self, self.api, Peer(loopback=True, tls=tls, hosts=["localhost"]))
         lines = "".join(f"{name}: {value}\r\n" for name, value in (HANDSHAKE | (headers or {})).items())
         request = f"GET /v3/call HTTP/1.1\r\n{lines}\r\n".encode()
         self.connection.receive(request + b"".join(map(self.frames.send, early)))
@@ -162,6 +162,7 @@ async def test_the_token_is_taken_from_where_etcd_looks_for_it(headers, token):
     ("headers", "status"),
     [
         ({"Origin": "https://page.example"}, 403),
+        ({"Origin": "http://localhost"}, 403),
         ({"Host": "page.example"}, 403),
         ({"Sec-WebSocket-Version": "8"}, 400),
         ({"Sec-WebSocket-Key": ""}, 400),
@@ -173,6 +174,29 @@ async def test_a_refused_upgrade_executes_nothing(headers, status):
     client = Client(waiter.method, headers, early=[TextMessage("{}")])
     await run_ready_tasks()
     assert client.status == status and client.closed and not waiter.begun
+
+
+@pytest.mark.parametrize(
+    ("host", "own", "foreign"),
+    [
+        ("n1:2379", ["https://n1:2379", "http://N1:2379", "wss://n1:2379/"], ["https://page.example:2379", "null", ""]),
+        ("n1:2379", ["n1:2379"], ["https://n1", "https://n1:2224", "https://n1:2379.page.example"]),
+        ("[::1]", ["https://[::1]", "https://[::1]:443"], ["http://[::1]", "https://[::2]"]),
+        ("", [], ["", "https://"]),
+    ],
+)
+@in_loop
+async def test_with_tls_only_the_ports_own_origin_is_served(host, own, foreign):
+    for origin in own + foreign:
+        client = Client(headers={"Host": host, "Origin": origin}, tls=True)
+        assert client.status == (101 if origin in own else 403), origin
+        # A browser also sends a page's POST without asking the server first.
+        plain = Socket()
+        plain.connection = http1.Http1(plain, api_of({"call": UNARY}), Peer(tls=True))
+        lines = f"Host: {host}\r\nOrigin: {origin}\r\nContent-Length: 14\r\n"
+        plain.connection.receive(f'POST /v3/call HTTP/1.1\r\n{lines}\r\n{{"key":"YQ=="}}'.encode())
+        await run_ready_tasks()
+        assert plain.sent.startswith(b"HTTP/1.1 200" if origin in own else b"HTTP/1.1 403"), origin
 
 
 @in_loop
@@ -200,6 +224,24 @@ async def test_a_client_that_leaves_ends_its_call_and_holds_no_memory(ending):
     assert codes == {"close frame": [1001], "invalid frame": [1002], "disconnection": []}[ending]
     assert waiter.cancelled and client.closed == bool(codes)
     assert not client.api.stream_memory.open.bytes and not client.api.request_buffers.bytes
+
+
+@pytest.mark.parametrize("ending", ["close frame", "eviction"])
+@in_loop
+async def test_an_unread_response_stays_charged_until_it_is_dropped(ending):
+    calls, aborts = [], []
+
+    async def unary(_):
+        calls.append(asyncio.current_task())  # the budget charges this task
+        return {"cancel_reason": "x" * 10_000}
+
+    client = Client(api=api_of({"call": Method(PUT, EVENTS, unary=unary)}, RequestBuffers(50)))
+    client.socket_bytes = 1_000
+    client.abort = lambda: aborts.append(client.close())
+    await client.send("{}")
+    assert client.get_write_buffer_size() and not calls[0].done()
+    await client.send(CloseConnection(1000) if ending == "close frame" else Ping(b"x" * 100))
+    assert client.closed and (aborts or not calls[0].done()), "a closing transport keeps what it has not sent"
 
 
 @in_loop
