@@ -19,6 +19,7 @@ from food.core.state.commands import LEASE_OWNERS_VERSION
 from food.core.state.lease_clock import VISITED_MAX
 from food.core.state.leases import Lease, Owner
 from food.core.state.sorted_keys import has_flipped_bit
+from food.core.state.transaction import CHANGED_KEYS_MAX
 from food.core.two_nodes.pair import Pair, PairObserver
 from food.shared.plurals import pluralize
 
@@ -117,6 +118,8 @@ class FencedLeases:
         """Return whether a lease may end now, because only clients of the boot `fenced` can hold it (K8)."""
         if lease.owner != Owner(fenced.boot, has_renewed=True) or not lease.keys:
             return False
+        if len(lease.keys) > CHANGED_KEYS_MAX:
+            return False  # examining its keys at every check would stall the new primary
         names: list[int | bytes] = [lease_id, *lease.keys]
         if any(self._pending_uses.get(name, 0) > self._local.commit for name in names):
             return False  # that entry may tell another client that it holds the lease

@@ -79,6 +79,14 @@ def test_a_lease_ends_when_its_holders_node_is_fenced():
     assert call(sim, REMOTE, "renew", 7) == (0, 0)
 
 
+def test_a_lease_with_too_many_keys_to_examine_at_each_check_keeps_its_time(monkeypatch):
+    monkeypatch.setattr("food.core.two_nodes.fenced_leases.CHANGED_KEYS_MAX", 1)
+    sim = pair_with_lease()
+    assert call(sim, OWN, "txn", [], put(b"s/more"), []).status == 0
+    sim.power_off("n2", "n1")
+    assert 7 in state(sim).leases
+
+
 def test_an_early_end_is_logged_with_a_count_in_place_of_the_keys(monkeypatch):
     sim, lines = pair_with_lease(), []
     monkeypatch.setattr(sim.replica("n1").local.outbox, "log", lambda _, text: lines.append(text))
