@@ -49,7 +49,7 @@ from food.core.state.commands import (
     has_types,
     refused,
 )
-from food.core.state.leases import FEW_LEASES_MAX, ID_MIN, Lease, LeaseTable
+from food.core.state.leases import FEW_LEASES_MAX, ID_MIN, LEASES_MAX, Lease, LeaseTable
 from food.core.state.rows import HASH_BYTES, Keys, Row, StateBuilder, keys_in
 from food.core.state.transaction import CHANGED_KEYS_MAX, lease_keys_max
 from food.core.state.users import ROOT, SHARED, Table, check_version
@@ -229,6 +229,9 @@ def check(op: str, args: Sequence[Any], log_version: int) -> None:
     if op == BEGIN:
         check_announcement(*args)
         _, _, leases, *_, users = args
+        if leases > LEASES_MAX:
+            text = f"the import has {leases} leases, more than the limit of {LEASES_MAX}: revoke some at its source"
+            raise InvalidCommand("too_large", text)
         if leases > FEW_LEASES_MAX and log_version < MANY_LEASES_VERSION:
             what = f"an import of {leases} leases, more than {FEW_LEASES_MAX},"
             raise NeedsVersion(what, MANY_LEASES_VERSION, "too_large")

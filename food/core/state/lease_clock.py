@@ -8,7 +8,7 @@ decide when a lease expires, but cannot make replicas differ.
 - A primary confirms a renewal like a linearizable read, so a deposed primary confirms none.
 - Once the primary has appended a lease's revoke to the log, the lease cannot be renewed.
 
-Only the quota limits the number of leases, so no step here may visit them all.
+There may be a million leases, so no step here may visit them all.
 """
 
 from __future__ import annotations

@@ -26,6 +26,8 @@ from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 ITERATION_MS_MAX = 400
 LISTED_KEYS_MAX, LISTED_BYTES_MAX = 16_000, 10 * 1024 * 1024  # of one lease's keys in a reply
 ID_MIN = -(2**63)
+# The table's resize, copy and release cannot be interrupted, and must stay far below the watchdog's limit.
+LEASES_MAX = 1_000_000
 FEW_LEASES_MAX = 16_000  # the limit before MANY_LEASES_VERSION
 PAGE_LEASES = FEW_LEASES_MAX  # in one reply. The previous release expects all leases in one
 TOO_MANY_TO_LIST = Result(
@@ -81,7 +83,7 @@ class Lease:
 class LeaseTable(dict[int, Lease]):
     """The leases by ID. Change it only with `store` and `remove`.
 
-    Only the quota limits its size, so work on all leases proceeds in pages, in the order of their IDs.
+    It may be large, so work on all leases proceeds in pages, in the order of their IDs.
     """
 
     def __init__(self) -> None:

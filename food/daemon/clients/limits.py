@@ -6,7 +6,7 @@ from food.core.replica import Replica
 from food.core.requests.watches import WATCHES_MAX
 from food.core.state.commands import MANY_LEASES_VERSION
 from food.core.state.growth import LEASE_BYTES
-from food.core.state.leases import FEW_LEASES_MAX
+from food.core.state.leases import FEW_LEASES_MAX, LEASES_MAX
 from food.core.state.users import TABLE_BYTES_MAX
 from food.daemon.health.food_state import NodeHealth
 from food.daemon.memory.request_memory import RequestMemory
@@ -43,7 +43,7 @@ class DaemonLimits:
         # A backup's entries use no client's share: only the primary makes large writes wait.
         in_flight = local.log.between(local.commit, local.log.last.index) if replica.primary else ()
         write_bytes = memory.reserved_bytes(now_ms) + deferred_bytes + sum(len(entry.data) for entry in in_flight)
-        leases_max = replica.raft.quota.limit.bytes // LEASE_BYTES
+        leases_max = min(LEASES_MAX, replica.raft.quota.limit.bytes // LEASE_BYTES)
         if state.log_version < MANY_LEASES_VERSION:
             leases_max = min(leases_max, FEW_LEASES_MAX)
         return {

@@ -1,4 +1,4 @@
-"""Only the quota limits the number of leases, so all work on them proceeds in pages."""
+"""There may be a million leases, so all work on them proceeds in pages."""
 
 import msgpack
 import pytest
@@ -9,7 +9,7 @@ from unit.core.sole_node import Node, reason
 from food.conditions.refusals import Reason
 from food.core.integrity.memory_scrubber import ROW_BYTES
 from food.core.state import exports, growth, imports, lease_clock, leases, machine
-from food.core.state.commands import MANY_LEASES_VERSION, NeedsVersion
+from food.core.state.commands import MANY_LEASES_VERSION, InvalidCommand, NeedsVersion
 from food.core.state.lease_clock import EXPIRY_CHECK_MS, LeaseClock
 from food.core.state.leases import ID_MIN, Lease, LeaseTable, Owner
 
@@ -42,10 +42,19 @@ def table_of(count, ttl_ms=TTL_MS):
     return table
 
 
-def test_only_the_quota_refuses_a_lease(node):
+def test_the_quota_refuses_a_lease(node):
     node.set_quota(growth.size(node.state) + 20 * growth.LEASE_BYTES)
     statuses = [node.write("grant", lease_id, TTL_MS).status for lease_id in range(1, 30)]
     assert statuses[:20] == [0] * 20 and statuses[-1] == "no_space"
+
+
+def test_no_quota_admits_more_leases_than_the_limit(node, monkeypatch):
+    monkeypatch.setattr(machine, "LEASES_MAX", len(IDS) + 1)
+    assert [node.write("grant", lease_id, TTL_MS).status for lease_id in (1, 2, 1)] == [0, "too_large", "lease_exists"]
+    assert node.write("revoke", 1).status == node.write("grant", 2, TTL_MS).status == 0
+    imports.check(imports.BEGIN, ["name", 0, leases.LEASES_MAX, 0, 9, b""], MANY_LEASES_VERSION)
+    with pytest.raises(InvalidCommand, match="1000001 leases, more than the limit of 1000000"):
+        imports.check(imports.BEGIN, ["name", 0, leases.LEASES_MAX + 1, 0, 9, b""], MANY_LEASES_VERSION)
 
 
 def test_the_old_limit_applies_until_all_members_know_the_new_log_version():
