@@ -168,6 +168,8 @@ class WebSocket:
             self._decoder = None
         if self._close_timer:
             self._close_timer.cancel()
+        # wsproto's parser holds its own generator. The gateway never collects such a cycle once it is old (serve.py).
+        vars(self._frames._proto).pop("_parse_more", None)
 
     # --- The json_api.Reply methods ---
 

@@ -16,6 +16,8 @@ from typing import NamedTuple
 from unittest import mock
 
 from support.http2_wire import grpc_fields, prefixed
+from wsproto.connection import Connection, ConnectionType
+from wsproto.events import BytesMessage
 
 from food.gateway.api import Api
 from food.gateway.proto.messages import Message, encode, to_json
@@ -77,7 +79,13 @@ REQUESTS: list[tuple[str, Message]] = [
     ("Auth/Authenticate", {"name": "root", "password": "wrong"}),
 ]
 PAGES = "/health", "/metrics", "/version", "/missing"
-PROTOCOLS = "grpc", "json over http/2", "json over http/1.1"
+PROTOCOLS = "grpc", "json over http/2", "json over http/1.1", "websocket"
+UPGRADE = [
+    ("connection", "upgrade"),
+    ("upgrade", "websocket"),
+    ("sec-websocket-version", 13),
+    ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
+]
 BODIES = *["valid"] * 6, "gzip", "truncated", "malformed"
 ENDINGS = "complete", "deadline", "reset stream", "goaway", "protocol error", "close", "half-close", "tcp reset"
 
@@ -108,7 +116,7 @@ def draw_call(random: Random) -> Call:
 def perform(call: Call, connect: Callable[[], socket.socket]) -> socket.socket:
     """Send the call and end it. Return its socket, which stays open if the call ended without it."""
     connection = connect()
-    is_http1 = call.protocol == "json over http/1.1"
+    is_http1 = call.protocol in ("json over http/1.1", "websocket")
     with suppress(OSError):  # the gateway may close first
         connection.sendall(_http1_request(call) if is_http1 else _http2_request(call))
         if call.ending in ("complete", "deadline"):
@@ -156,7 +164,11 @@ def _headers(call: Call) -> list[tuple[str, str]]:
 def _http1_request(call: Call) -> bytes:
     path, body = _path_and_body(call, False)
     fields = [("host", "localhost"), ("content-length", len(body) + (call.body == "truncated")), *_headers(call)]
-    lines = [f"{'GET' if path in PAGES else 'POST'} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
+    verb = "GET" if path in PAGES else "POST"
+    if call.protocol == "websocket" and verb == "POST":
+        verb, fields = "GET", [("host", "localhost"), *UPGRADE, *_headers(call)]
+        body = Connection(ConnectionType.CLIENT).send(BytesMessage(body, message_finished=call.body != "truncated"))
+    lines = [f"{verb} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 

@@ -9,9 +9,10 @@ import runpy
 import socket
 import threading
 import tracemalloc
+import weakref
 from collections import Counter
 from pathlib import Path
-from types import FrameType
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import NamedTuple
 
 from food.shared.wire import codec
@@ -28,14 +29,35 @@ def measure(command: str = "measure") -> Report:
     codec._idle_packers.clear()  # a bounded pool, whose buffers are as large as a leaked value
     allocated_bytes, _ = tracemalloc.get_traced_memory()
     gc.set_debug(gc.DEBUG_SAVEALL)
-    gc.collect()
+    generators = _collect_and_name_generators()
     gc.set_debug(0)
-    garbage = Counter(map(_label, _without_leaves(gc.garbage)))
+    garbage = Counter([*generators, *map(_label, _without_leaves(gc.garbage))])
     if gc.garbage:
         gc.garbage.clear()
         gc.collect()
     largest = tracemalloc.take_snapshot().statistics("lineno")[:4] if command == "explain" else []
     return Report(allocated_bytes, dict(garbage), [*map(str, largest)])
+
+
+def _collect_and_name_generators() -> list[str]:
+    """Run the collector, and return the names of the generators and coroutines among the garbage.
+
+    The collector closes those first. That breaks their cycles, which therefore never reach `gc.garbage`.
+    """
+    names: dict[weakref.ref[object], str] = {}
+    collected: list[str] = []
+    collector = None
+
+    def on_freed(reference: weakref.ref[object]) -> None:
+        if threading.get_ident() == collector:  # other threads free theirs by reference counting
+            collected.append(names[reference])
+
+    kinds = GeneratorType, CoroutineType, AsyncGeneratorType
+    names.update({weakref.ref(one, on_freed): one.__qualname__ for one in gc.get_objects() if type(one) in kinds})
+    collector = threading.get_ident()
+    gc.collect()
+    names.clear()
+    return collected
 
 
 def _without_leaves(garbage: list[object]) -> list[object]:

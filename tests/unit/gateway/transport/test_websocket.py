@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import json
+import weakref
 from random import Random
 
 import pytest
@@ -242,6 +243,17 @@ async def test_an_unread_response_stays_charged_until_it_is_dropped(ending):
     assert client.get_write_buffer_size() and not calls[0].done()
     await client.send(CloseConnection(1000) if ending == "close frame" else Ping(b"x" * 100))
     assert client.closed and (aborts or not calls[0].done()), "a closing transport keeps what it has not sent"
+
+
+@in_loop
+async def test_a_closed_connection_frees_its_parser_without_the_cycle_collector():
+    client = Client()
+    await client.send('{"lease": 1}')
+    parser = weakref.ref(client.connection._websocket._frames._proto)
+    client.connection.lost()
+    await run_ready_tasks()
+    client.connection._websocket._frames = None
+    assert parser() is None
 
 
 @in_loop
