@@ -41,6 +41,14 @@ def crash_reason() -> str:
     return reason
 
 
+def repeated_load_failure() -> str:
+    """Describe why the last two loads of the store have failed, or return "" unless both did."""
+    try:
+        return "the load of the store has failed twice: " + read_run_file("load-failed-again")
+    except OSError:
+        return ""
+
+
 def inferred_reason() -> str:
     """Infer from the run directory why the daemon is not running, when its supervisor has recorded no reason."""
     try:

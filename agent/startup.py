@@ -7,7 +7,7 @@ import time
 from agent.background import pacemaker_cli
 from agent.command_line import reloadable_settings, systemd_unit
 from agent.daemon_client import DaemonLoading, DaemonNotRunning, NotReady, RequestTimeout, request
-from agent.diagnosis import recorded_reason
+from agent.diagnosis import recorded_reason, repeated_load_failure
 from agent.exit_reason import NOT_STARTED, START_TIMED_OUT
 from agent.late_mount import retry_if_mount_missing
 from agent.ocf import (
@@ -149,6 +149,8 @@ def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Ca
                 return ""
             except DaemonLoading:
                 if is_slow_load:
+                    if reason := repeated_load_failure():  # or Pacemaker would restart food forever
+                        raise OcfError(OCF_ERR_GENERIC, reason) from None
                     ocf_log("notice", "start ends early: the daemon is still loading its store, and makes progress")
                     return ""
             except NotReady as error:
@@ -267,4 +269,5 @@ def request_adoption(timeout_s: float) -> None:
     code, reason = request("adopt", min(timeout_s, timer.remaining_s()), settings=reloadable_settings())
     if code != OCF_SUCCESS:
         raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon refused the adoption with OCF code {code}")
+    remove_run_file("adopting")  # it remains if an earlier request has already succeeded
     confirm_ready(timeout_s)

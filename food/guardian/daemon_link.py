@@ -104,6 +104,8 @@ class DaemonLink:
             self._reconciler.stalls.is_bypassable = bool(message["bypassable"])
         if "role" in message:
             self._reconciler.role_changed(str(message["role"]), now)
+            if self._reconciler.phase == "up":
+                self._files.forget_failed_loads()
         if "exiting" in message:
             self._reconciler.set_exit_reason(str(message["exiting"]))
         if "had_store" in message:  # this node holds data of a bootstrapped cluster

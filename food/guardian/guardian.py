@@ -517,7 +517,10 @@ class Guardian:
 
     def begin_reporting_daemon_death(self, exit_description: str, now: float) -> None:
         """Start to tell Pacemaker of the daemon's death, so that it promotes another node and restarts this one."""
+        was_loading = self.reconciler.phase == "starting" and self.files.has("daemon-loading")
         self.reconciler.daemon_died(exit_description, now)
+        if was_loading:
+            self.files.record_failed_load(self.reconciler.reason)
         if self.reconciler.awaits_demote():
             self.files.write_failover_marker(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:

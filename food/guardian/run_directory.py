@@ -8,6 +8,7 @@ adopted     the same file, renamed when the resource got the daemon
 attributes  the names of the node attributes that a stop must delete; it exists while there may be anything to clear
 failures    how often food has failed since the machine booted. Pacemaker restarts the guardian after each failure
 failed      when and why it failed last
+load-failed why the daemon died while it loaded its store at a start. load-failed-again follows if the next one did too
 
 The daemon touches daemon-loading while it loads a store: food/daemon/control/load_progress.py.
 food/gateway/listen/port_handover.py lists the files that keep the etcd port open through a restart.
@@ -66,6 +67,15 @@ class RunDirectory:
         """Record why the daemon died or is not up yet, for the agent's monitor or start action to report."""
         with contextlib.suppress(OSError):
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
+
+    def record_failed_load(self, reason: str) -> None:
+        with contextlib.suppress(OSError):
+            name = "load-failed-again" if self.has("load-failed") else "load-failed"
+            self._replace(name, reason.encode(errors="replace")[:REASON_BYTES_MAX])
+
+    def forget_failed_loads(self) -> None:
+        self.remove("load-failed-again")
+        self.remove("load-failed")
 
     def write_failover_marker(self, now: float) -> None:
         """Create the file `moving` with the time `now`, to say that the primary has died and a failover is in progress.
