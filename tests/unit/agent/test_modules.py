@@ -203,6 +203,7 @@ def test_a_daemon_that_does_not_reply_is_not_taken_for_started(monkeypatch) -> N
     assert not startup.is_already_ready()
 
 
+@pytest.mark.usefixtures("run_dir")
 def test_the_agent_does_not_wait_for_a_killed_daemon_that_cannot_exit(monkeypatch) -> None:
     monkeypatch.setattr(daemon_client, "is_daemon_running", lambda: True)
     with pytest.raises(daemon_client.DaemonKilled):
