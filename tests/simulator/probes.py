@@ -1,4 +1,4 @@
-"""The kernels that answer the probes (protocol.md, O16), and the firewall that makes them lie."""
+"""The kernels that answer the probes (protocol.md, O17), and the firewall that makes them lie."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from simulator.rules import Rule
 if TYPE_CHECKING:
     from simulator.setup_runs import SetupRun
 
-ONLY_THE_DEAD = Rule("no verdict on a node that accepts connections, or that the witness hears", "O16")
+ONLY_THE_DEAD = Rule("no verdict on a node that accepts connections, or that the witness hears", "O17")
 VERDICT, FALSE_VERDICT = "verdict", "false verdict"
 EVIDENCE_MS = 1_000  # a verdict may rest on what has happened this long ago
 CALL_MS_MAX = 100  # to the witness, unless an earlier fault has lost it

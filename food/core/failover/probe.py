@@ -1,4 +1,4 @@
-"""Ask the kernel of a silent peer whether its daemon is gone or only busy (protocol.md, O16).
+"""Ask the kernel of a silent peer whether its daemon is gone or only busy (protocol.md, O17).
 
 A kernel accepts a TCP connection however busy its processes are. A *probe* is a connection to the peer's log port:
 

@@ -47,7 +47,7 @@ class Silence:
         return 2 * self._takeover_ms
 
     def credit_ms(self, peer: Member) -> int:
-        """Return how much to add to a peer's silence, so that no rule waits for a peer that is down (O16)."""
+        """Return how much to add to a peer's silence, so that no rule waits for a peer that is down (O17)."""
         return self.longest_wait_ms if peer == self.down_peer else 0
 
     # --- Observations ---

@@ -4,7 +4,7 @@ A backup node whose primary has fallen silent starts an election by itself, and 
 Pacemaker promotes a node. One of two members also drops a silent peer without proof of its termination.
 
     silence.py      how long the primary has been silent, and whether a fault is the cause
-    probe.py        whether a silent peer is down, so that nobody need wait for it (O16)
+    probe.py        whether a silent peer is down, so that nobody need wait for it (O17)
     takeover.py     whether the takeover is in effect, what the peers learn of it, and when to drop the other of two
     turn.py         which node tries first
     lent_role.py    how the promoted node that an interim primary has superseded gets its role back

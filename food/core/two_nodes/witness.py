@@ -54,7 +54,7 @@ class Witness:
         self._scheduled_ms: int | None = None  # the same, without the reads that `request_read` has added
         self._is_read_requested = False
         self._is_extra_read = False  # the last call is such a read
-        # When the last call with a reply began, and for how long the witness had then heard no other node (O16).
+        # When the last call with a reply began, and for how long the witness had then heard no other node (O17).
         self.last_solitude = 0, 0
         self._call_count = 0
         self._wants_claim = False  # this member leads or campaigns, and its peer seems to be gone

@@ -122,7 +122,7 @@ class ClusterStatusPoller:
         if replica.environment.takeover_ms and leadership_question(replica, now_ms)["scenario"] != self._asked_scenario:
             return TAKEOVER_INTERVAL_MS
         if replica.environment.takeover_ms and self.outlook.has_unseen_activity and not self._has_poll_failed:
-            # Until the next answer, a takeover has to wait for the timers (protocol.md, O16).
+            # Until the next answer, a takeover has to wait for the timers (protocol.md, O17).
             has_calmed = now_ms - self.outlook.activity_ms >= CALM_MS
             return TAKEOVER_INTERVAL_MS if has_calmed else FAST_INTERVAL_MS
         starts = self._no_primary_since_ms, self._blocked_since_ms

@@ -20,7 +20,7 @@ UPDATES_PENDING_S = 0.03  # a transition-delay of this length lets them finish f
 TRANSITION_DELAY = f"{UPDATES_PENDING_S * 1000:.0f}ms"  # the value that the doctor and setup recommend
 FOOD_S = 0.15  # from the fencing report to the first acknowledged write
 TAKEOVER_S = 0.1  # from the end of the silence, through an election or a claim, to the first acknowledged write
-# A silent node counts as down once five probes of its kernel have got no answer (protocol.md, O16).
+# A silent node counts as down once five probes of its kernel have got no answer (protocol.md, O17).
 FIRST_PROBE_S = 0.15
 PROBING_SHARE = 1 / 4  # of takeover_ms
 PROBING_S_MIN = 0.25

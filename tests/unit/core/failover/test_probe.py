@@ -1,4 +1,4 @@
-"""Scripted tests of the probe and its verdicts (protocol.md, O16)."""
+"""Scripted tests of the probe and its verdicts (protocol.md, O17)."""
 
 from unittest.mock import patch
 
