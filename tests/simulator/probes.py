@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 ONLY_THE_DEAD = Rule("no verdict on a node that accepts connections, or that the witness hears", "O17")
 VERDICT, FALSE_VERDICT = "verdict", "false verdict"
 EVIDENCE_MS = 1_000  # a verdict may rest on what has happened this long ago
-CALL_MS_MAX = 100  # to the witness, unless an earlier fault has lost it
 LIE_MS = (60, 150, 400)
 
 
@@ -73,8 +72,7 @@ class Kernels:
         core = node.running
         is_watching = core.backup or (core.primary and core.pair.other_member())
         is_calling = is_watching and node.paused_until_ms <= sim.now and not any("witness" in cut for cut in cuts)
-        has_lost_call = core.witness._call is not None and node.now - core.witness._called_ms > CALL_MS_MAX
-        return sim.chaos or len(sim.nodes) > 2 or not is_calling or has_lost_call
+        return sim.chaos or len(sim.nodes) > 2 or not is_calling
 
     def step(self, observer: Node) -> None:
         """Carry out the due probe of a node that runs, and check its verdict."""

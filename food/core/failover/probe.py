@@ -187,7 +187,8 @@ class PeerProbe:
         members = self._local.log.members
         if members is None or len(members.members) > 2:
             return True  # the pre-vote asks the other members (O3)
-        if self._peers.known[peer.store].reply.witness != members.witness:
+        reply = self._peers.known[peer.store].reply
+        if reply.witness != members.witness or reply.takeover & TakeoverFlag.AWAITS_WITNESS:
             return False  # it could not reach the witness even before
         called_ms, alone_ms = self._witness.last_solitude
         if now_ms - alone_ms > self._unanswered_since_ms:

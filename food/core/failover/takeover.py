@@ -29,6 +29,7 @@ from food.core.roles.transitions import Mandate, Phase, RoleMachine, RoleState
 from food.core.two_nodes.fence_gate import FenceGate
 from food.core.two_nodes.peer_checks import FencingOutlook, PeerChecks
 from food.core.two_nodes.survivor import Survivor
+from food.core.two_nodes.witness import Witness
 
 
 class Takeover:
@@ -38,6 +39,7 @@ class Takeover:
         self,
         local: ReplicaState,
         peers: Peers,
+        witness: Witness,
         survivor: Survivor,
         checks: PeerChecks,
         gate: FenceGate,
@@ -47,6 +49,7 @@ class Takeover:
     ):
         self._local = local
         self._peers = peers
+        self._witness = witness
         self._survivor = survivor
         self._checks = checks
         self._gate = gate
@@ -139,6 +142,8 @@ class Takeover:
             flags |= TakeoverFlag.NO_SPACE
         if self._silence.has_promised_epoch_ended:
             flags |= TakeoverFlag.EPOCH_ENDED  # Pacemaker has ended the last epoch, so no takeover is needed
+        if self._witness.is_call_late(now_ms):
+            flags |= TakeoverFlag.AWAITS_WITNESS
         return flags
 
     # --- Whether a takeover is possible ---

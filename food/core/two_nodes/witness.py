@@ -30,6 +30,7 @@ from food.shared.wire.witness import (
 CALL_INTERVAL_MS = 3_000  # a primary records its commit index this often, and a backup reads the record
 EMPTY_CALL_INTERVAL_MS = 1_000  # an empty node reads it this often, to learn soon whether a primary writes it
 CALL_TIMEOUT_MS = 3_000
+CALL_LATE_MS = 200  # about as long as a verdict lets a peer finish an earlier call (probe.py)
 UNCHANGED_READS_MAX = 5  # of a record that the primary says it writes; then it must be writing to a copy
 RETRY_MS = 250  # after a failed call, while a claim is wanted
 assert CALL_INTERVAL_MS + CALL_TIMEOUT_MS <= READ_GAP_MS
@@ -336,6 +337,10 @@ class Witness:
     def request_read(self) -> None:
         """Call the witness as soon as possible, to show it that this node runs, and to learn whether the peer does."""
         self._is_read_requested = True
+
+    def is_call_late(self, now_ms: int) -> bool:
+        """Return whether the call in progress may have been lost, so that `request_read` would have no effect soon."""
+        return self._call is not None and self._called_ms is not None and now_ms - self._called_ms >= CALL_LATE_MS
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""

@@ -11,8 +11,9 @@ from food.core.environment import Promotability
 from food.core.failover.probe import CLOSED_WITHIN_MS, CLOSING_INTERVAL_MS, CLOSING_MS, QUIET_MS
 from food.core.failover.takeover import Takeover
 from food.core.raft.messages import TakeoverFlag
+from food.core.raft.peers import POLL_INTERVAL_MS
 from food.core.roles.transitions import RoleState
-from food.core.two_nodes.witness import CALL_INTERVAL_MS
+from food.core.two_nodes.witness import CALL_INTERVAL_MS, CALL_LATE_MS
 
 pytestmark = pytest.mark.quick
 
@@ -176,6 +177,20 @@ def test_a_peer_that_had_lost_the_witness_is_not_missed_there():
     hosts.run(7_000)
     hosts.cut(800)
     assert ("n2", "n1") not in hosts.verdicts
+
+
+def test_a_peer_whose_call_was_lost_is_not_missed_at_the_witness():
+    hosts = Hosts()
+    n1 = hosts.sim.replica("n1")
+    hosts.without_witness.add("n1")
+    while n1.witness._call is None:
+        hosts.run(STEP_MS)
+    hosts.without_witness.clear()
+    hosts.run(CALL_LATE_MS + POLL_INTERVAL_MS + STEP_MS)
+    hosts.cut(800)
+    assert ("n2", "n1") not in hosts.verdicts and n1.leadership.state is RoleState.PRIMARY
+    hosts.run(100)
+    assert hosts.takes_write("n1")
 
 
 def test_a_witness_that_does_not_say_whom_it_hears_is_no_evidence():
