@@ -421,7 +421,8 @@ class Witness:
         self._has_contact = self._wants_claim and not reply.error
         self.last_solitude = self._called_ms, reply.alone_ms
         if not reply.error:
-            if not self._is_extra_read:  # those follow each other faster than a primary writes
+            # Extra reads follow each other faster than a primary writes, so they count only if they show a write.
+            if not self._is_extra_read or reply.revision != self._revision:
                 self._count_unchanged_read(reply.revision)
             self._update_record(parse_record(reply.record), reply.revision)
 

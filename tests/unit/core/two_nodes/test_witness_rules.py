@@ -215,6 +215,17 @@ def test_a_record_that_a_primary_fails_to_change_is_a_copy():
     assert member.witness.problem() is None
 
 
+def test_a_record_whose_changes_a_requested_read_sees_first_is_no_copy():
+    member = after(RECORD)
+    for revision in range(2, UNCHANGED_READS_MAX + 3):
+        member.witness.request_read()
+        call = member.witness.start_due_call(member.now)
+        member.witness.on_reply(WitnessReply(call.number, pack_record(RECORD), revision))
+        member.hear(role=Role.PRIMARY)
+        member.read(RECORD, revision)
+    assert member.witness.problem() is None
+
+
 @pytest.mark.parametrize(
     ("record", "changes"), [(RECORD, {"role": Role.BACKUP}), (RECORD, {"witness": UNKNOWN_WITNESS}), (PEERS_CLAIM, {})]
 )
