@@ -146,7 +146,7 @@ class Client:
             if self.link is None:
                 order = self._endpoints
             else:
-                self._crowd.reconnections += 1
+                self._crowd.disconnected_at.append(time.monotonic())
                 after = self._endpoints.index(link.endpoint) + 1
                 order = self._endpoints[after:] + self._endpoints[:after]
 
@@ -159,8 +159,13 @@ class Client:
     async def grant(self, lease: int, ttl_s: int) -> None:
         if not self.link or not await self.link.call(GRANT, encode((GRANT_TTL, ttl_s), (GRANT_ID, lease))):
             raise BenchError(f"the lease {lease} was not granted")
-        self.due_at[lease] = time.monotonic() + random.uniform(0, ttl_s / 3)
-        self.deadlines[lease] = time.monotonic() + ttl_s
+        self.due_at[lease], self.deadlines[lease] = time.monotonic() + ttl_s / 3, time.monotonic() + ttl_s
+
+    def space_renewals(self, period_s: float) -> None:
+        """Space the next renewals evenly, as if the leases had been granted one by one."""
+        now = time.monotonic()
+        for number, lease in enumerate(sorted(self.due_at, key=self.due_at.__getitem__)):
+            self.due_at[lease] = now + period_s * number / len(self.due_at)
 
     async def _renew(self, link: Link) -> None:
         stream = 0
@@ -233,7 +238,7 @@ class Crowd:
         self.tls.load_cert_chain(f"{certificates}/client.pem", f"{certificates}/client.key")
         self.tls.set_alpn_protocols(["h2"])
         self.problems: list[str] = []
-        self.reconnections = 0
+        self.disconnected_at: list[float] = []
         self._endpoints = endpoints
         self._clients: list[Client] = []
         self._tasks: list[asyncio.Task[None]] = []
@@ -275,7 +280,12 @@ class Crowd:
         for client in self._clients:
             client.return_to_first_endpoint()
             await client.watching.wait()
-        self.reconnections = 0
+        self.disconnected_at.clear()
+
+    async def space_renewals(self, period_s: float) -> None:
+        """Undo the effect of earlier pauses, after which a client renews all its leases at once and is then idle."""
+        for client in self._clients:
+            client.space_renewals(period_s)
 
     async def pulse(self, endpoint: str, timeout_s: float) -> tuple[float, int]:
         """Write every watched key. Return when all watches had that event, and how many lack it after the timeout."""
@@ -309,7 +319,7 @@ class Crowd:
     async def status(self) -> dict[str, Any]:
         now = time.monotonic()
         leases = sum(now < deadline for client in self._clients for deadline in client.deadlines.values())
-        return {"leases": leases, "reconnections": self.reconnections, "problems": self.problems[:3]}
+        return {"leases": leases, "disconnected_at": self.disconnected_at, "problems": self.problems[:3]}
 
     async def start_writers(self) -> None:
         """Start a writer for each endpoint, which uses no other one."""

@@ -160,6 +160,7 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
             node = leader if role == "primary" else next(other for other in endpoints if other != leader)
             others = [endpoints[other] for other in endpoints if other != node]
 
+            crowd.ask("space_renewals", plan.ttl_s / 3)
             began = store.cause(event, node, leader)
             sample = {"event": event, "role": role, **_observe_watches(crowd, others[0], began, plan.observed_s)}
             sample["other_gap_s"] = max(writers.ask("longest_gap_s", endpoint, began) for endpoint in others)
@@ -172,7 +173,7 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
                 raise BenchError(f"after the event {event}: {'; '.join(status['problems'])}")
             lost_before = sum(earlier["lost_leases"] for earlier in samples)
             sample["lost_leases"] = plan.clients * plan.leases_each - status["leases"] - lost_before
-            sample["reconnections"] = status["reconnections"]
+            sample["disconnected_s"] = max(status["disconnected_at"], default=began) - began  # the last client
             print(sample, flush=True)
             samples.append(sample)
     return {"plan": asdict(plan), "samples": samples}
