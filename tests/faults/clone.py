@@ -19,9 +19,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from faults import cluster_status
 from faults.failpoints import Point
 from faults.provocations import LAUNCHER, PROVOCATIONS, WRITING
+from support import cluster_status
 from support.agent_node import RECURRING, AgentNode
 from support.fake_cli import FakeCli, write_secret
 from support.history import Final, Report, check
