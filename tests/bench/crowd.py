@@ -11,8 +11,7 @@ The rules are those of clientv3 in etcd 3.5, with DialKeepAliveTimeout set to 2 
 - It renews a lease after a third of its TTL, and repeats that twice a second until it has an answer. It gives the
   lease up once a whole TTL has passed without an answer.
 - It resumes its watches one after the other, each from the revision after its last event.
-
-The Go client connects to all endpoints in advance. These connect to the next one only after a failure, which is dearer.
+- It has connected to the next endpoint in advance, and moves its streams there if its connection fails.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ import contextlib
 import itertools
 import json
 import random
+import re
 import socket
 import ssl
 import sys
@@ -39,7 +39,7 @@ RENEWAL_TICK_S = 0.5  # also the wait before a new stream of renewals
 WATCH_BACKOFF_S = 0.1
 UNACKNOWLEDGED_MS_MAX = 2_000  # gRPC sets TCP_USER_TIMEOUT to DialKeepAliveTimeout
 CONNECT_S_MAX, RECONNECT_S = 5.0, 0.05
-PUTS_PER_TXN, TXNS_AT_ONCE = 100, 8
+PUTS_PER_TXN, TXNS_AT_ONCE, CLIENTS_AT_ONCE = 100, 8, 10
 PULSE_RETRY_S = 2.0  # etcd drops a write that it has forwarded to a lost leader
 WRITE_PERIOD_S, OPEN_WRITES_MAX = 0.02, 400
 NOISE = random.Random(1).randbytes(50_000).hex().encode()
@@ -133,11 +133,13 @@ class Client:
         self.deadlines: dict[int, float] = {}  # by lease
         self.watching = asyncio.Event()
         self.link: Link | None = None
+        self._spare: Link | None = None
 
     async def run(self) -> None:
         order = self._endpoints
         while True:
-            link = self.link = await connect(self._crowd.tls, order)
+            spare, self._spare = self._spare, None
+            link = self.link = spare if spare and not spare.closed.is_set() else await connect(self._crowd.tls, order)
             streams = [asyncio.create_task(self._watch(link)), asyncio.create_task(self._renew(link))]
             await link.closed.wait()
             self.watching.clear()
@@ -150,11 +152,18 @@ class Client:
                 after = self._endpoints.index(link.endpoint) + 1
                 order = self._endpoints[after:] + self._endpoints[:after]
 
-    def return_to_first_endpoint(self) -> None:
+    async def return_to_first_endpoint(self) -> None:
+        """Use the first endpoint, with a new spare connection to the second."""
+        if self._spare:
+            self._spare.transport.abort()
+            self._spare = None
         if self.link and self.link.endpoint != self._endpoints[0]:
             link, self.link = self.link, None
             self.watching.clear()
             link.transport.abort()
+        await self.watching.wait()
+        self._spare = await connect(self._crowd.tls, self._endpoints[1:])
+        self._spare.flush()
 
     async def grant(self, lease: int, ttl_s: int) -> None:
         if not self.link or not await self.link.call(GRANT, encode((GRANT_TTL, ttl_s), (GRANT_ID, lease))):
@@ -250,11 +259,16 @@ class Crowd:
     async def fill(self, endpoint: str, keys: int, value_bytes: int) -> None:
         """Write keys that nobody watches, and that sort between the watched ones."""
         link, firsts = await connect(self.tls, [endpoint]), iter(range(0, keys, PUTS_PER_TXN))
+        # Encoding each put anew would take a third of the machine.
+        before_key, before_value, _ = re.split(b"K+|V+", _puts([(b"K" * len(_key(0)), b"V" * value_bytes)]))
+
+        def put(number: int) -> bytes:
+            at = number % (len(NOISE) - value_bytes)
+            return before_key + _key(number) + before_value + NOISE[at : at + value_bytes]
 
         async def write() -> None:
             for first in firsts:
-                numbers = range(first, min(keys, first + PUTS_PER_TXN))
-                request = _puts((_key(n), NOISE[n % 50_000 : n % 50_000 + value_bytes]) for n in numbers)
+                request = b"".join(map(put, range(first, min(keys, first + PUTS_PER_TXN))))
                 while not await link.call(TXN, request):
                     if link.closed.is_set():
                         raise BenchError(f"{endpoint} closed the connection")
@@ -277,9 +291,9 @@ class Crowd:
 
     async def spread(self) -> None:
         """Undo the reconnections of a fault."""
-        for client in self._clients:
-            client.return_to_first_endpoint()
-            await client.watching.wait()
+        for first in range(0, len(self._clients), CLIENTS_AT_ONCE):
+            clients = self._clients[first : first + CLIENTS_AT_ONCE]
+            await asyncio.gather(*(client.return_to_first_endpoint() for client in clients))
         self.disconnected_at.clear()
 
     async def space_renewals(self, period_s: float) -> None:

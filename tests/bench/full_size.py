@@ -75,7 +75,7 @@ class Food:
         waiting = self._cluster.until_promotion() if node == leader else contextlib.nullcontext(time.monotonic())
         with waiting as began:
             if event in MOVES:
-                self._constrain(node, "--ban", "--promoted", "--node", node)
+                self._run_on_clone(node, "--ban", "--promoted", "--node", node)
             elif event == "kill":
                 self.lab.signal_pids(node, "KILL", self._pid)
             else:
@@ -84,13 +84,16 @@ class Food:
 
     def repair(self, event: str, node: str) -> None:
         if event in MOVES:
-            self._constrain(node, "--clear")
+            self._run_on_clone(node, "--clear")
         elif event == "kill":
             self._cluster.wait_restarted(node, self._pid)
+            # As the manual advises. Pacemaker could take the old failure for a new one in a later move.
+            self._cluster.wait_ready()
+            self._run_on_clone(node, "--cleanup")
         else:
             self._cluster.bring_back(node)
 
-    def _constrain(self, node: str, *options: str) -> None:
+    def _run_on_clone(self, node: str, *options: str) -> None:
         self.lab.run(node, ["crm_resource", "--resource", self._cluster.clone, *options])
 
 
