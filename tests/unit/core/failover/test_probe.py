@@ -126,6 +126,8 @@ def test_a_verdict_ends_the_wait(size, victim, survivor, fault, within_ms):
     assert hosts.takes_write(survivor) and (survivor, victim) in hosts.verdicts
     hosts.run(2 * TAKEOVER_MS)
     assert hosts.takes_write(survivor) and hosts.sim.replica(survivor).silence.down_peer is None
+    now_ms = hosts.sim.node(survivor).now
+    assert hosts.sim.replica(survivor).probe.due_ms(now_ms) > now_ms + TAKEOVER_MS  # the daemon need not wake up
 
 
 @plain_cases(1)
@@ -231,10 +233,14 @@ def test_a_false_verdict_just_before_a_move_leaves_a_node_that_serves():
     assert hosts.takes_write("n2")
 
 
-def test_a_host_that_stays_away_for_takeover_ms_gets_a_probation():
+def test_a_host_that_stays_away_for_takeover_ms_gets_a_probation_until_it_restarts():
     hosts = Hosts()
+    probation = hosts.sim.replica("n1").probation
     hosts.freeze("n2", TAKEOVER_MS + 100)
-    assert hosts.sim.replica("n1").probation.node(hosts.sim.now) == "n2"
+    assert probation.node(hosts.sim.now) == "n2"
+    hosts.sim.restart("n2")
+    hosts.run(2 * POLL_INTERVAL_MS)
+    assert not probation.node(hosts.sim.now)
 
 
 def test_the_limit_grows_with_takeover_ms_and_the_primary_keeps_writing_the_record():

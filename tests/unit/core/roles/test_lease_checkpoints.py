@@ -119,9 +119,11 @@ def test_a_renewal_clears_a_checkpoint_during_a_replacement(scaled):
     assert node.read("renew", 7).value == TTL_MS and not node.state.leases[7].checkpoint_ms
 
 
-def test_a_damaged_ttl_gets_into_no_checkpoint(scaled):
+def test_a_damaged_ttl_gets_into_no_checkpoint(monkeypatch):
+    monkeypatch.setattr(lease_clock, "CHECKPOINT_MS", 2 * STEP_MS)
     node = Node()
     node.write("grant", 7, TTL_MS)
+    node.wait(3 * STEP_MS // 2)  # or the flush would find the damage first
     node.state.leases[7].ttl_ms ^= 1 << 10
     last = node.local.log.last
     node.wait(2 * STEP_MS)
