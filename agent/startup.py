@@ -149,7 +149,8 @@ def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Ca
                 return ""
             except DaemonLoading:
                 if is_slow_load:
-                    if reason := repeated_load_failure():  # or Pacemaker would restart food forever
+                    reason = repeated_load_failure()
+                    if reason:  # or Pacemaker would restart food forever
                         raise OcfError(OCF_ERR_GENERIC, reason) from None
                     ocf_log("notice", "start ends early: the daemon is still loading its store, and makes progress")
                     return ""
