@@ -141,6 +141,8 @@ class Client:
             spare, self._spare = self._spare, None
             link = self.link = spare if spare and not spare.closed.is_set() else await connect(self._crowd.tls, order)
             streams = [asyncio.create_task(self._watch(link)), asyncio.create_task(self._renew(link))]
+            for task in streams:
+                task.add_done_callback(self._crowd.on_task_end)
             await link.closed.wait()
             self.watching.clear()
             for task in streams:
@@ -198,6 +200,7 @@ class Client:
         if ttl_s and now < self.deadlines[lease]:
             self.due_at[lease], self.deadlines[lease] = now + ttl_s / 3, now + ttl_s
         else:
+            self._crowd.given_up_at.append(min(now, self.deadlines[lease]))
             del self.due_at[lease], self.deadlines[lease]
 
     async def _watch(self, link: Link) -> None:
@@ -248,6 +251,7 @@ class Crowd:
         self.tls.set_alpn_protocols(["h2"])
         self.problems: list[str] = []
         self.disconnected_at: list[float] = []
+        self.given_up_at: list[float] = []  # one time for each lost lease
         self._endpoints = endpoints
         self._clients: list[Client] = []
         self._tasks: list[asyncio.Task[None]] = []
@@ -286,6 +290,7 @@ class Crowd:
             client = Client(self, self._endpoints[first:] + self._endpoints[:first], watched)
             self._clients.append(client)
             self._tasks.append(asyncio.create_task(client.run()))
+            self._tasks[-1].add_done_callback(self.on_task_end)
             await client.watching.wait()
             await asyncio.gather(*(client.grant(next(lease_ids), ttl_s) for _ in range(leases_each)))
 
@@ -324,6 +329,11 @@ class Crowd:
         link.transport.abort()
         return time.monotonic(), len(self._silent)
 
+    def on_task_end(self, task: asyncio.Task[None]) -> None:
+        """Report a client's own failure, which would otherwise look like the store's."""
+        if not task.cancelled():
+            self.problems.append(f"a client has failed: {task.exception()!r}")
+
     def on_delivery(self, key: bytes, pulse: int) -> None:
         if pulse == self._pulses:
             self._silent.discard(key)
@@ -333,7 +343,8 @@ class Crowd:
     async def status(self) -> dict[str, Any]:
         now = time.monotonic()
         leases = sum(now < deadline for client in self._clients for deadline in client.deadlines.values())
-        return {"leases": leases, "disconnected_at": self.disconnected_at, "problems": self.problems[:3]}
+        times = {"disconnected_at": self.disconnected_at, "given_up_at": self.given_up_at}
+        return {"leases": leases, "problems": self.problems[:3], **times}
 
     async def start_writers(self) -> None:
         """Start a writer for each endpoint, which uses no other one."""

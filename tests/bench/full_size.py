@@ -10,6 +10,7 @@ import json
 import os
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -164,6 +165,7 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
             others = [endpoints[other] for other in endpoints if other != node]
 
             crowd.ask("space_renewals", plan.ttl_s / 3)
+            time.sleep(plan.ttl_s / 3)  # until each has been renewed, so that none begins with less time than usual
             began = store.cause(event, node, leader)
             sample = {"event": event, "role": role, **_observe_watches(crowd, others[0], began, plan.observed_s)}
             sample["other_gap_s"] = max(writers.ask("longest_gap_s", endpoint, began) for endpoint in others)
@@ -177,7 +179,8 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
             lost_before = sum(earlier["lost_leases"] for earlier in samples)
             sample["lost_leases"] = plan.clients * plan.leases_each - status["leases"] - lost_before
             sample["disconnected_s"] = max(status["disconnected_at"], default=began) - began  # the last client
-            print(sample, flush=True)
+            lost_s = Counter(round(at - began) for at in status["given_up_at"][lost_before:])
+            print(sample, f"leases lost, by seconds after the event: {sorted(lost_s.items())}", flush=True)
             samples.append(sample)
     return {"plan": asdict(plan), "samples": samples}
 
