@@ -58,7 +58,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
             for _ in range(plan.rounds):
                 events.move()
                 events.restart()
-        verdict = check_loads(load)
+        verdict = check_loads(load, other_writes=cluster.etcd_client_writes())
         if verdict.problems or verdict.lost or verdict.duplicated or verdict.stale:
             raise BenchError(f"the load's check failed: {verdict.problems}; its history is {load.path}")
     return {
@@ -155,6 +155,13 @@ class SetupCluster(Cluster):
         """
         if node in self._device_started:
             time.sleep((self._device_started[node] + share * HEARTBEAT_S - time.monotonic()) % HEARTBEAT_S)
+
+    def etcd_client_writes(self) -> int:
+        """Return how many writes of etcd_writer.py have taken effect, which is its key's version."""
+        if setups.ETCD_PORT not in self.setup.options:
+            return 0
+        found = json.loads(self.sh(self.primary(), "ETCDCTL_API=3 etcdctl get probe --write-out=json"))
+        return int(found["kvs"][0]["version"])
 
     def doctors_estimate_s(self, victim: str) -> float | None:
         report = json.loads(self.foodctl("doctor", "--output", "json", node=victim).out or "{}")

@@ -68,8 +68,11 @@ class Verdict(NamedTuple):
         )
 
 
-def check_loads(*loads: Load, revision_jumps: int = 0) -> Verdict:
-    """Check the histories of stopped loads. `revision_jumps` is how often food raised its revision."""
+def check_loads(*loads: Load, revision_jumps: int = 0, other_writes: int = 0) -> Verdict:
+    """Check the histories of stopped loads.
+
+    `revision_jumps` is how often food raised its revision, and `other_writes` how often other clients wrote meanwhile.
+    """
     final, histories = history.Final(), []
     for one in loads:
         recorded, rest = history.read_history(one.path)
@@ -81,6 +84,8 @@ def check_loads(*loads: Load, revision_jumps: int = 0) -> Verdict:
     merged = history.merge(histories)
     if final.span and revision_jumps:
         final.span = final.span[0] + history.skipped_revisions(merged, final, revision_jumps), final.span[1]
+    if final.span:
+        final.span = final.span[0] + other_writes, final.span[1]
     found = history.check(merged, final)
     wrong = found["lost"], found["duplicated"] + found["phantom"] + found["out_of_order"], found["stale_reads"]
     return Verdict(found["acknowledged"], found["unknown"], *wrong, found["reads"], found["problems"])
