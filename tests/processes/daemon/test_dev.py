@@ -29,6 +29,8 @@ from food.dev import _default_directory, main
 from food.foodctl import endpoints
 from food.foodctl.command_line import parser
 
+START_RATIO_MAX = 7  # about a second on a 2 GHz processor
+
 
 @pytest.fixture(autouse=True)
 def runtime_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,6 +61,14 @@ def processor_s(pid: int) -> float:
     return own_s + sum(processor_s(int(child)) for child in children)
 
 
+def libraries_processor_s() -> float:
+    """Return the CPU time of a Python process that only loads the libraries that a daemon needs."""
+    process = subprocess.Popen([sys.executable, "-P", "-c", "import argparse, msgpack, sqlite3, zmq"])
+    _, process.returncode, usage = os.wait4(process.pid, 0)
+    assert process.returncode == 0
+    return usage.ru_utime + usage.ru_stime
+
+
 @only_long
 def test_a_daemon_with_damaged_memory_is_restarted(tmp_path: Path) -> None:
     value = b"a value that must not change"
@@ -85,9 +95,15 @@ def test_a_single_node_applies_a_put_over_a_damaged_key_after_its_repair(tmp_pat
 
 
 @pytest.mark.alone  # on a busy machine, the same work takes more processor time
-def test_the_dev_server_is_up_in_a_second(tmp_path: Path) -> None:
-    with dev(tmp_path) as process:
-        assert processor_s(process.pid) < 1
+def test_the_dev_server_starts_with_little_work(tmp_path: Path) -> None:
+    """Machines differ by a factor of three, so this compares side by side. A first start may also compile food."""
+
+    def ratio(attempt: int) -> float:
+        (directory := tmp_path / str(attempt)).mkdir()
+        with dev(directory) as process:
+            return processor_s(process.pid) / libraries_processor_s()
+
+    assert any(ratio(attempt) < START_RATIO_MAX for attempt in range(5))
 
 
 def test_further_signals_do_not_interrupt_the_cleanup(tmp_path: Path) -> None:
