@@ -20,6 +20,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import math
 import random
 import re
 import socket
@@ -197,6 +198,7 @@ class Client:
         lease, ttl_s = fields[RENEWED_ID][0], fields.get(RENEWED_TTL, [0])[0]
         if lease not in self.due_at:
             return
+        self._crowd.margin_s = min(self._crowd.margin_s, self.deadlines[lease] - now)
         if ttl_s and now < self.deadlines[lease]:
             self.due_at[lease], self.deadlines[lease] = now + ttl_s / 3, now + ttl_s
         else:
@@ -252,6 +254,7 @@ class Crowd:
         self.problems: list[str] = []
         self.disconnected_at: list[float] = []
         self.given_up_at: list[float] = []  # one time for each lost lease
+        self.margin_s = math.inf  # the least time that a lease had left when its renewal was answered
         self._endpoints = endpoints
         self._clients: list[Client] = []
         self._tasks: list[asyncio.Task[None]] = []
@@ -300,6 +303,7 @@ class Crowd:
             clients = self._clients[first : first + CLIENTS_AT_ONCE]
             await asyncio.gather(*(client.return_to_first_endpoint() for client in clients))
         self.disconnected_at.clear()
+        self.margin_s = math.inf
 
     async def space_renewals(self, period_s: float) -> None:
         """Undo the effect of earlier pauses, after which a client renews all its leases at once and is then idle."""
@@ -343,7 +347,7 @@ class Crowd:
     async def status(self) -> dict[str, Any]:
         now = time.monotonic()
         leases = sum(now < deadline for client in self._clients for deadline in client.deadlines.values())
-        times = {"disconnected_at": self.disconnected_at, "given_up_at": self.given_up_at}
+        times = {"disconnected_at": self.disconnected_at, "given_up_at": self.given_up_at, "margin_s": self.margin_s}
         return {"leases": leases, "problems": self.problems[:3], **times}
 
     async def start_writers(self) -> None:

@@ -179,6 +179,7 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
             lost_before = sum(earlier["lost_leases"] for earlier in samples)
             sample["lost_leases"] = plan.clients * plan.leases_each - status["leases"] - lost_before
             sample["disconnected_s"] = max(status["disconnected_at"], default=began) - began  # the last client
+            sample["margin_s"] = status["margin_s"]
             lost_s = Counter(round(at - began) for at in status["given_up_at"][lost_before:])
             print(sample, f"leases lost, by seconds after the event: {sorted(lost_s.items())}", flush=True)
             samples.append(sample)
