@@ -78,6 +78,10 @@ def die_with_guardian(guardian_pid: int) -> None:
         os._exit(1)  # the guardian died before prctl, so the kernel would not send the signal any more
 
 
+def _encode(message: ToDaemon) -> bytes:
+    return json.dumps(message, separators=(",", ":")).encode()
+
+
 class DaemonProcess:
     def __init__(self, poller: select.poll, log: Callable[[str, str], None]) -> None:
         self._poller = poller
@@ -146,7 +150,13 @@ class DaemonProcess:
     def send(self, message: ToDaemon) -> None:
         """Queue a packet for `flush` to send to the daemon. Drop it if the socket is closed or the queue is full."""
         if self._socket is not None and len(self._unsent) < UNSENT_MAX:
-            self._unsent.append(json.dumps(message, separators=(",", ":")).encode())
+            self._unsent.append(_encode(message))
+
+    def send_merged(self, message: ToDaemon) -> None:
+        """Queue a packet like `send`, but in place of an equal unsent one, so that repeats cannot fill the queue."""
+        with contextlib.suppress(ValueError):
+            self._unsent.remove(_encode(message))
+        self.send(message)
 
     @property
     def has_unsent_packets(self) -> bool:

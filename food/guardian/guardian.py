@@ -147,10 +147,9 @@ class Guardian:
         )
 
     def report_activity(self, is_watching: bool) -> None:
-        """Tell the daemon at once that the CIB may have changed, unless it has yet to read earlier packets."""
-        if not is_watching or not self.daemon.has_unsent_packets:
-            self.daemon.send({"activity": is_watching})
-            self.daemon.flush()
+        """Tell the daemon at once that the CIB may have changed, or it would trust an outdated answer (O17)."""
+        self.daemon.send_merged({"activity": is_watching})
+        self.daemon.flush()
 
     def log(self, level: str, text: str) -> None:
         if self.logger:

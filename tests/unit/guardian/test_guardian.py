@@ -20,6 +20,7 @@ import pytest
 from food.conditions.catalog import Code
 from food.guardian import guardian as module
 from food.guardian import locks
+from food.guardian.daemon_process import UNSENT_MAX
 from food.guardian.guardian import Guardian
 from food.guardian.processes import notify_systemd_ready_once
 from food.shared.security.encryption_keys import INSECURE
@@ -47,6 +48,26 @@ def test_node_list_arriving_at_the_daemons_death_keeps_the_exit_reason(tmp_path:
     guardian.daemon_died(256, 1.0)
     guardian.send_hello()
     assert (tmp_path / "reason").read_text() == "exit status 1"
+
+
+def test_activity_is_reported_once_to_a_daemon_that_has_yet_to_read_earlier_packets(tmp_path: Path) -> None:
+    """Otherwise, an answer of the scheduler from before a ban would count as current."""
+    guardian = new(tmp_path)
+    own_end, daemon_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    with own_end, daemon_end:
+        guardian.daemon._socket = own_end
+        guardian.poller.register(own_end)
+        while not guardian.daemon.has_unsent_packets:
+            guardian.daemon.send({"failures": 1})
+            guardian.daemon.flush()
+        for is_watching in [True, False] * UNSENT_MAX + [True]:
+            guardian.report_activity(is_watching)
+        packets = []
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                packets.append(json.loads(daemon_end.recv(100)))
+                guardian.daemon.flush()
+    assert packets[-3:] == [{"failures": 1}, {"activity": False}, {"activity": True}]
 
 
 def test_guardian_exits_if_its_run_directory_was_removed(tmp_path: Path) -> None:
