@@ -30,7 +30,7 @@ UNANSWERED_MAX = 5  # in a row. They are counted and not timed, so that a stall 
 # An exiting process closes its connections and listeners one by one, so the probes are repeated quickly for a while.
 CLOSING_MS = 200
 CLOSING_INTERVAL_MS = 10
-CLOSED_WITHIN_MS = 500  # of the peer's last message. A connection that closes later may just have timed out
+CLOSED_WITHIN_MS = 500  # of the peer's last sign of life. A connection that closes later may just have timed out
 
 
 class PeerProbe:
@@ -51,6 +51,7 @@ class PeerProbe:
         self._closed_ms = -LONG_MS  # when a connection from a peer last closed
         self._probed_ms = -LONG_MS  # when the last probe began
         self._counted_ms = -LONG_MS  # the same for the probes that a silence has caused
+        self._accepted_ms = -LONG_MS  # `_probed_ms` as of the last sign of life
         self._unanswered = 0  # how many of those have begun since the last sign of life
         self._unanswered_since_ms = 0  # when the first of them began
         self._is_refused = False
@@ -137,6 +138,7 @@ class PeerProbe:
     def on_accepted(self, node: str) -> None:
         """Record a sign of life: the node has accepted a probe, or has sent any message. That ends a verdict, too."""
         if self.peer and node == self.peer.node:
+            self._accepted_ms = self._probed_ms
             self._forget()
 
     def _forget(self) -> None:
@@ -171,7 +173,7 @@ class PeerProbe:
 
     def _give_verdict_if_due(self, peer: Member, now_ms: int) -> None:
         # A refusal alone may come from a firewall that only stops new connections.
-        if self._is_refused and abs(self._closed_ms - self._heard_ms) <= CLOSED_WITHIN_MS:
+        if self._is_refused and self._has_just_closed():
             evidence = "its daemon has closed its connections, and its port refuses new ones"
         elif self._unanswered > UNANSWERED_MAX and self._is_unheard_elsewhere(peer, now_ms):  # the last has just begun
             evidence = f"{UNANSWERED_MAX} probes in a row got no answer"
@@ -181,6 +183,15 @@ class PeerProbe:
         text = f"peer down: {peer.node}, after {now_ms - self._heard_ms} ms of silence: {evidence}"
         self._local.outbox.log_change("notice", text)
         self._peers.poll(now_ms)
+
+    def _has_just_closed(self) -> bool:
+        """Return whether a connection has closed about when the peer gave its last sign of life.
+
+        A killed process frees its memory before it closes its sockets. With a large store or on a busy machine, it is
+        therefore silent for a while, and still accepts probes.
+        """
+        alive_ms = max(self._heard_ms, self._accepted_ms)
+        return self._heard_ms - CLOSED_WITHIN_MS <= self._closed_ms <= alive_ms + CLOSED_WITHIN_MS
 
     def _is_unheard_elsewhere(self, peer: Member, now_ms: int) -> bool:
         """Return whether the peer has not called the witness since the first unanswered probe, though it had time."""

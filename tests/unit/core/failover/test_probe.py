@@ -154,6 +154,15 @@ def test_a_cut_link_brings_no_verdict_and_moves_no_role(witness_delay_ms, refusi
     assert not hosts.verdicts and hosts.takes_write("n1")
 
 
+def test_a_killed_daemon_that_is_slow_to_close_its_sockets_gets_a_verdict():
+    hosts = Hosts()
+    hosts.stalled.add("n1")
+    hosts.run(CLOSED_WITHIN_MS + QUIET_MS)
+    hosts.kill("n1")
+    hosts.run(KILL_MS)
+    assert hosts.verdicts == {("n2", "n1")} and hosts.takes_write("n2")
+
+
 def test_a_distant_witness_only_delays_the_verdict():
     hosts = Hosts()
     hosts.witness_delay_ms = 50
