@@ -2,11 +2,17 @@
 
 Such writers otherwise split into two alternating groups, because the replies to one group leave just after the save of
 the other has begun. So after an open save, the primary *gathers*: it lets writes wait until as many have arrived as
-there were writers in that round, but for no longer than a sync takes (protocol.md, L5).
+there were writers in that round (protocol.md, L5).
+
+Writers that are more than one sync apart are faster in two groups, so that is the limit. But it counts only from the
+moment at which all replies have left and a write waits. Before, the writers cannot return, or the wait delays no write.
+While there are two groups, the backup node's saves lag by up to one sync, and so do the replies. A limit that counted
+from the primary's save would then end before the groups could merge.
 """
 
 from __future__ import annotations
 
+GATHER_SYNCS_MAX = 2  # the whole wait, in the time of so many syncs
 SKIPPED_ROUNDS_MAX = 64
 
 

@@ -90,9 +90,12 @@ class SlowDiskNode(Node):
             super()._on_iteration_end()
 
     def _read_iteration(self) -> None:
+        before = self.running.open_save
         self._handle_inbox()
         iteration.finish_read_iteration(self.running, self, self.now)
         self.sim.invariants.on_read_iteration_end(self)
+        if (gathering := self.running.open_save) and before and gathering.closes_ms < before.closes_ms:
+            self.sim.after(gathering.closes_ms - self.now, self.schedule_iteration)
 
     def begin_save(self, save: Save) -> None:
         self.sim.invariants.on_save(self, save)

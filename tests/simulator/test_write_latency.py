@@ -18,6 +18,7 @@ from simulator.scripted import ScriptedSimulation
 SEED = 0  # fixed, because the means of short runs vary by a few percent
 SYNC_MS = 20
 CLIENT_MS = 1  # between a client and the primary
+GATEWAY_MS = 1  # for each reply in turn. Writers that returned at the same instant would share a save without gathering
 
 
 class SteadyDiskNode(SlowDiskNode):
@@ -40,6 +41,7 @@ class TimedPair(ScriptedSimulation):
         self.delay_ms = delay_ms
         self.is_timed = False
         self.latencies = []
+        self._gateway_idle_ms = 0
         self._events = []
         self._order = itertools.count()
         with patch("simulator.scripted.Node", SteadyDiskNode):
@@ -68,8 +70,10 @@ class TimedPair(ScriptedSimulation):
     def on_reply(self, node, request, result):
         assert result.status == 0
         sent_ms, then = request
-        self.latencies.append(self.now + CLIENT_MS - sent_ms)
-        self.after(CLIENT_MS, then)
+        self._gateway_idle_ms = max(self._gateway_idle_ms, self.now) + GATEWAY_MS
+        replied_ms = self._gateway_idle_ms + CLIENT_MS
+        self.latencies.append(replied_ms - sent_ms)
+        self.after(replied_ms - self.now, then)
 
     def run_for(self, ms):
         end_ms = self.now + ms
@@ -117,7 +121,12 @@ def latency_ratio(load, delay_ms, syncs):
 
 
 def test_writers_without_pauses_wait_for_one_sync_and_not_for_two():
-    assert latency_ratio(writers(8), delay_ms=1, syncs=40) < 0.7
+    assert latency_ratio(writers(8), delay_ms=1, syncs=60) < 0.7
+
+
+def test_writers_share_a_sync_although_they_return_later_than_one_sync_after_the_save():
+    """The Ack, the gateway and the clients together take about as long as a 5 ms sync on a slow processor."""
+    assert latency_ratio(writers(8, pause_syncs=0.5), delay_ms=SYNC_MS // 5, syncs=60) < 0.9
 
 
 LOADS = {
@@ -126,6 +135,7 @@ LOADS = {
     "8 writers with long pauses": writers(8, pause_syncs=2),
     "8 writers with random pauses": writers(8, pause_syncs=0.9, is_random=True),
     "paced writes": arrivals(per_sync=1.5, is_random=False),
+    "paced writes that barely overlap": arrivals(per_sync=0.85, is_random=False),
     "random writes": arrivals(per_sync=4, is_random=True),
 }
 

@@ -7,7 +7,7 @@ from support.commands import command
 from unit.core.clusters import bootstrapped
 
 from food.core import iteration
-from food.core.gathering import SKIPPED_ROUNDS_MAX, Gathering
+from food.core.gathering import GATHER_SYNCS_MAX, SKIPPED_ROUNDS_MAX, Gathering
 from food.core.open_save import WAITING_BYTES_MAX, WAITING_MAX, message_bytes
 from food.core.raft.membership import MembershipChange
 from food.core.raft.messages import Ack, Append, Chunk, Entry, Epoch, FetchReply, Heartbeat, Kind, Poll, Seal
@@ -380,19 +380,44 @@ def saving_with_two_writers():
     return sim, primary, backup
 
 
+def remaining_syncs(primary):
+    return (primary.replica.open_save.closes_ms - primary.sim.now) / (SYNC_MS + 1)
+
+
 def test_the_primary_gathers_until_the_answered_writer_has_returned():
     sim, primary, _ = saving_with_two_writers()
     replica = primary.replica
     primary.end_save()
-    assert replica.accepts_input(sim.now + SYNC_MS) and not replica.accepts_input(sim.now + SYNC_MS + 1)
+    assert remaining_syncs(primary) == GATHER_SYNCS_MAX
     sim.deliver_next("n1", "n2", Append)
     primary.receive("n2", Ack)
-    assert sim.write_status(b"first") == 0
+    assert sim.write_status(b"first") == 0 and remaining_syncs(primary) == 1
     primary.write(b"third")
     assert not replica.accepts_input(sim.now) and sim.values("n1")[-1] == b"first"
     iteration.end_open_save(replica, primary.node, sim.now)
     primary.next_iteration()
     assert len(primary.in_flight.entries) == 2 and sim.values("n1")[-2:] == [b"second", b"third"]
+    assert replica._gathering.take_turn()
+
+
+def test_the_last_sync_of_a_gathering_begins_with_the_first_waiting_write():
+    sim, primary, _ = saving_with_two_writers()
+    primary.end_save()
+    primary.replica.waiting.take_all()
+    sim.deliver_next("n1", "n2", Append)
+    primary.receive("n2", Ack)
+    assert remaining_syncs(primary) == GATHER_SYNCS_MAX
+    primary.write(b"third")
+    assert remaining_syncs(primary) == 1
+
+
+def test_writes_that_arrive_before_the_replies_do_not_count_as_returning_writers():
+    sim, primary, _ = saving_with_two_writers()
+    primary.end_save()
+    primary.write(b"third")
+    assert not primary.replica.accepts_input(sim.now)
+    iteration.end_open_save(primary.replica, primary.node, sim.now)
+    assert not primary.replica._gathering.take_turn()
 
 
 def test_gathering_ends_when_the_save_before_it_would_have_closed():
