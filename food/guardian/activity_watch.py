@@ -15,7 +15,7 @@ from food.guardian.controllers.quiet_period import NEVER, QuietPeriod
 from food.guardian.daemon_process import die_with_guardian
 from food.guardian.processes import child_environment
 
-START_DELAY_S = 5.0  # after the guardian's start, and after the tool has exited
+START_DELAY_S = 5.0  # after the tool has exited, or failed to start
 PAUSE_S = 1.0  # a quiet period begins after this long without output
 READ_BYTES = 16 * 1024
 # With more output than this, following the changes would cost more than polling.
@@ -37,7 +37,7 @@ class ActivityWatch:
         self._poller = poller
         self._task = ChildTask()
         self._socket: socket.socket | None = None  # the tool's standard input and output
-        self._start_at = now + START_DELAY_S
+        self._start_at = now  # until the tool runs, a backup node's takeover has to wait for the timers (O17)
         self._quiet_at = NEVER  # when the next quiet period begins, unless there is output before
         self._is_quiet = False
         self._window_bytes = 0

@@ -15,7 +15,7 @@ class Watched:
         self.now, self.quiet, self.poller = 0.0, QuietPeriod(), select.poll()
         self.reports = []
         self.watch = ActivityWatch(self.quiet, self.poller, self.reports.append, self.now)
-        self.wait(START_DELAY_S)
+        assert self.wait(0).pid, "a node that has just started could give no verdict"
 
     def wait(self, seconds):
         self.now += seconds
