@@ -104,6 +104,7 @@ class PrimaryFinder:
         self.needs_primary = True  # a request waits for a primary, so probe the nodes
         self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's latest raw probe reply
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
+        self.silent_ports: dict[str, str] = {}  # by endpoint: a text while it has connected without a handshake, or ""
         self.key_errors: dict[str, str] = {}  # endpoints that the client may not use without another key, and why
         self.closed_at: dict[str, float] = {}  # by endpoint: when its connection was last found closed
         self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
@@ -234,7 +235,7 @@ class PrimaryFinder:
         for endpoint in self.endpoints:
             seen = self._last_seen.get(endpoint)
             if seen is None:
-                parts.append(f"{endpoint}: no answer")
+                parts.append(f"{endpoint}: {self.silent_ports.get(endpoint) or 'no answer'}")
             elif endpoint in silent and endpoint not in self.failed:
                 parts.append(f"{endpoint}: was primary {now - seen.at:.1f} s ago, no answer since")
             else:
@@ -256,7 +257,10 @@ class PrimaryFinder:
         probed = self._seeking_since is not None and self._seeking_since <= since <= self._next_probe
         if not probed or all(one in self.failed for one in self.endpoints):
             return ""
-        return PRIMARY_AND_ALL_SILENT if self._silent_primaries(now) else NO_NODE_ANSWERS
+        if self._silent_primaries(now):
+            return PRIMARY_AND_ALL_SILENT
+        is_network_working = all(self.silent_ports.get(one) and one not in self._last_seen for one in self.endpoints)
+        return "" if is_network_working else NO_NODE_ANSWERS
 
     def _silent_primaries(self, now: float) -> list[str]:
         """Return the endpoints whose last status, which is no longer fresh, said that they were primary."""

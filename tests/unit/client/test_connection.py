@@ -5,12 +5,17 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
+import time
+from unittest.mock import patch
 
 import pytest
 import zmq
+from support.manual_timeouts import timing_out
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
+from food import Client, Unavailable
+from food.client import discovery
 from food.client.connection import describe_handshake_failure
 from food.client.discovery import zmq_address
 from food.shared.security.curve import (
@@ -55,6 +60,20 @@ def test_a_key_is_suspected_only_if_the_connection_was_closed(is_frozen: bool) -
         events.close()
     assert (NEW_KEY in found[0], "proxy" in found[0], "frozen" in found[0]) == (not is_frozen, not is_frozen, is_frozen)
     assert ("etcd" in found[0]) == is_frozen  # an HTTP server is silent, too
+
+
+def test_a_timeout_at_a_port_for_etcds_clients_does_not_blame_the_network() -> None:
+    """An HTTP server accepts the connection, and then waits for a request."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        endpoint = f"127.0.0.1:{server.getsockname()[1]}"
+        with (
+            Client([endpoint], HANG_TIMEOUT_S, key_file="insecure-no-keys") as food,
+            timing_out(lambda one: one.finder.silent_ports.get(endpoint) and time.monotonic() > one.started + 1.2),
+            patch.object(discovery, "STATUS_FRESH_S", HANG_TIMEOUT_S - 1),  # the timeout jumps to the deadline
+            pytest.raises(Unavailable, match="etcd's clients") as caught,
+        ):
+            food.get("lamp")
+    assert "network" not in str(caught.value)
 
 
 def test_an_endpoint_whose_leading_zeros_lead_to_another_host_is_refused() -> None:
