@@ -12,27 +12,31 @@ import textwrap
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from food import client
-from food.client import keys, leases, listing, status, transaction, users
+from food import client, testing
+from food.client import keys, listing, status, users
 from generators import markdown
 
 INTRODUCTION = """\
 This page describes the blocking client, `food.Client`. The asyncio client, `food.aio.Client`, has the same methods:
 use them with `await`, `async with` and `async for`. [Use food from Python](../guides/python.md) is the introduction.
 
-Import the client, the conditions, the transaction operations and the exceptions from `food`. An argument of type
-`Text` is `bytes`, or a `str` that is encoded as UTF-8. All of food's exceptions derive from `FoodError`.
+Import the client, the conditions, the operations, the types of the results and the exceptions from `food`. The asyncio
+client has its own `Lease`, `Term`, `Locking`, `Queue`, `Job`, `Watch`, `Mirror`, `Transaction` and `Export`, in
+`food.aio`. An argument of type `Text` is `bytes`, or a `str` that is encoded as UTF-8. All of food's exceptions derive
+from `FoodError`.
 """
 SECTIONS: dict[str, list[Any]] = {
     "The client": [client.Client],
     "Conditions": [client.Condition, client.at_revision, client.absent],
-    "Transactions": [client.Put, client.Delete, client.Get, transaction.Txn, transaction.Found],
-    "Leases, locks and queues": [client.Lease, client.Term, leases.Queue, leases.Job, listing.LeaseInfo],
+    "Transactions": [client.Transaction, client.Put, client.Delete, client.Get, client.Txn, client.Found],
+    "Watches and mirrors": [client.Watch, client.Mirror],
+    "Leases, locks and queues": [client.Lease, client.Term, client.Locking, client.Queue, client.Job, client.LeaseInfo],
     "Results of reads and watches": [
         *(client.Row, client.Item, client.Event, listing.Listed, listing.Snapshot, listing.Page, listing.Changes),
         keys.Export,
     ],
     "Cluster status and users": [client.Status, status.Promotion, users.Users, users.User, users.Permission],
+    "Testing": [testing.temporary_store, testing.TemporaryStore],
     "Exceptions": [item for item in vars(client).values() if isinstance(item, type) and issubclass(item, Exception)],
 }
 PLUMBING_INTRODUCTION = """\
@@ -69,6 +73,8 @@ GUIDE_EXAMPLES = {
     "items": "python.md#list-keys",
     "range": "python.md#list-keys",
     "watch": "python.md#watch-for-changes",
+    "mirror": "python.md#keep-a-local-copy-of-keys",
+    "transact": "python.md#read-modify-and-write",
     "lease": "python.md#let-a-key-expire",
     "queue": "python.md#run-a-work-queue",
     "lock": "locks.md#take-a-lock-in-python",
@@ -155,7 +161,7 @@ def entry(item: Any) -> Iterator[str]:
     yield description(item)
     if item is client.Client:
         yield description(item.__init__)
-    if isinstance(item, type):
+    if isinstance(item, type) and item is not testing.TemporaryStore:  # its methods are the client's
         yield from members(item)
 
 

@@ -252,7 +252,7 @@ class Channels:
             self._on_readable()
         return query.status()
 
-    async def close(self) -> None:
+    async def close(self, wait_s: float = CLOSE_WAIT_S) -> None:
         """Close the client's sessions on the servers if the primary replies soon, then close all sockets.
 
         Pending requests, including reads, fail with OutcomeUnknown. A call from another thread leaves the work to the
@@ -267,7 +267,7 @@ class Channels:
         try:
             self._closed = True
             if self._loop is asyncio.get_running_loop():
-                await self._close_sessions()
+                await self._close_sessions(wait_s)
             self._shut_down_in_own_loop()
         except BaseException:
             self._closed = True  # or later requests would wait on closed sockets
@@ -293,11 +293,11 @@ class Channels:
             self._is_watched = True
         return self._loop
 
-    async def _close_sessions(self) -> None:
+    async def _close_sessions(self, wait_s: float) -> None:
         assert self._loop
         self._fail_all(_closed_error)
         closer = self._new_requester()
-        if closer.finish(time.monotonic(), CLOSE_WAIT_S):
+        if closer.finish(time.monotonic(), wait_s):
             closed: asyncio.Future[Outcome] = self._loop.create_future()
             self._awaited[closed] = Request("w", "close", ())
             self._in_flight[closer] = partial(resolve_future, closed)

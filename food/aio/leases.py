@@ -14,36 +14,33 @@ from __future__ import annotations
 
 import math
 import random
-import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import index
-from typing import Self
+from typing import Self, TypeVar
 from weakref import WeakValueDictionary
 
-from food.aio.keys import Keys
-from food.aio.waiting import RENEWERS, Flag, Work, start
-from food.client.arguments import as_key, as_seconds, as_ttl_s, as_value, invalid
-from food.client.conditions import Checkable, Condition, Text, absent
+from food.aio.keys import RECHECK_S, Keys, clean_up, deadline_in
+from food.aio.keys import now_s as now_s
+from food.aio.waiting import INTERRUPTIONS, RENEWERS, Flag, Work, start
+from food.client.arguments import TTL_S_MAX, TTL_S_MIN, as_key, as_seconds, as_ttl_s, as_value, invalid
+from food.client.conditions import Checkable, Condition, Text, absent, at_revision
 from food.client.defaults import RENEWALS, TTL_S
-from food.client.errors import Compacted, FoodError, LeaseLost, Taken, TooLarge, Unavailable
-from food.client.listing import Item, span
+from food.client.errors import Compacted, FoodError, LeaseLost, NoSpace, Taken, TooLarge, Unavailable, is_outage
+from food.client.listing import PAGE_KEYS, Item, parse_page, span
 from food.client.retry import KEY_BYTES_MAX
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
 
 RENEW_RETRY_S = 0.1  # delay after a local error, such as running out of file descriptors
 FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
-RECHECK_S = 1.0  # the longest that a waiter sleeps before it checks whether its lease is still held
 GRANT_POLL_S = 0.01  # how often a caller of `begin` checks whether another one has obtained the lease
 GRANTER = "granter"  # the only key of `Lease._granter`
 QUEUE_NAME_BYTES_MAX = KEY_BYTES_MAX - len("/waiting/") - 28  # a job's key ends with an ID of that length
+VERSION_FIELD = 4  # of a row on the wire
 
-
-def now_s() -> float:
-    """Return monotonic time in seconds, including time in suspend, during which leases still expire."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+T = TypeVar("T")
 
 
 async def wait_while(is_held: Callable[[], bool], ended: Flag, seconds: float) -> bool:
@@ -106,9 +103,15 @@ class Lease:
             self._abandon()
             raise
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         try:
-            await self.end()
+            if isinstance(error, INTERRUPTIONS) and self.held:
+                number = self.number
+                self.stopped = True
+                self._mark_lost()
+                await clean_up(partial(self._send_revoke, number), error)
+            else:
+                await self.end()
         except BaseException:  # it may have struck before `end` could take over
             self._abandon()
             raise
@@ -192,7 +195,8 @@ class Lease:
     async def end(self) -> None:
         """Stop renewing the lease and revoke it, which deletes its keys.
 
-        This raises no `FoodError`. If the revocation fails, the keys are deleted when the lease expires.
+        This raises no `FoodError`. If the revocation fails, the keys are deleted when the lease expires. Any thread or
+        task may call this, to stop a `lock`, `elect` or `jobs` that waits with this lease.
         """
         try:
             self.stopped = True
@@ -432,11 +436,19 @@ class Term:
             self._lease.terms.pop(self.token, None)  # another thread may do the same at this moment
 
 
+class Reservation(Term):
+    """A worker's hold on a job. It also ends if its key is written again, as `Job.give_back` does for a delay."""
+
+    def unchanged(self) -> Condition:
+        return at_revision(self.key, self.token)
+
+
 class Claim:
     """An attempt to acquire a lock key. It records what the attempt may have created, so that `abandon` can undo it."""
 
-    def __init__(self, lease: Lease):
+    def __init__(self, lease: Lease, kind: type[Term] = Term):
         self._lease = lease
+        self._kind = kind
         self._key: bytes | None = None  # set from before the request, unless that is known to have created nothing
         self._token = 0  # the revision that created the key, once it is known
 
@@ -463,7 +475,7 @@ class Claim:
             self._key = None
             return None, done
         self._token = done.revision
-        return Term(lease, number, key, done.revision), done
+        return self._kind(lease, number, key, done.revision), done
 
     async def acquire(
         self, key: bytes, name: Text, wait_s: float | None = None, give_up: Callable[[], bool] = lambda: False
@@ -492,7 +504,7 @@ class Claim:
                     who = "another client" if holder is None else display_text(holder)
                     raise Taken(f"{display_text(key)} is locked by {who}")
                 try:
-                    changes = await lease.food._wait_for_turn(key, key + b"\0", after, cluster)
+                    changes = await lease.food._wait_for_turn(key, key + b"\0", after, cluster, lambda: lease.stopped)
                 except Compacted:
                     break
                 after, cluster = changes.revision, changes.cluster
@@ -522,37 +534,90 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
 class Locking:
     """The context manager that `Client.lock` returns. It acquires the lock on entry and releases it on exit."""
 
-    def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None):
+    def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None, owns_lease: bool = False):
         self._key = as_key("lock", key)
         self._name = as_value("lock", self._key, name, "name")
         self._lease = as_lease("lock", lease)
         self._wait_s = as_seconds("lock", "wait_s", wait_s)
+        self._owns_lease = owns_lease
         self._term: Term | None = None
 
     async def __aenter__(self) -> Term:
         term = None
         try:
-            term = self._term = await acquire(self._key, self._name, self._lease, self._wait_s)
+            if self._owns_lease:
+                term = self._term = await self._acquire_with_own_lease()
+            else:
+                term = self._term = await acquire(self._key, self._name, self._lease, self._wait_s)
             return term
         except BaseException:  # no `__aexit__` will follow
-            self._free_if_held(term)
+            self._abandon(term)
             raise
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        term = self._term
         try:
-            if self._term and self._term.held:
+            if self._owns_lease:
+                await self._lease.__aexit__(kind, error, traceback)  # this deletes the key, too
+            elif term and term.held and isinstance(error, INTERRUPTIONS):
+                await clean_up(term.end, error)
+                term.over()
+            elif term and term.held:
                 with suppress(LeaseLost):
-                    await self._term.end()
+                    await term.end()
         except BaseException:  # it may have struck before `end` could take over
-            self._free_if_held(self._term)
+            self._abandon(term)
             raise
 
-    def _free_if_held(self, term: Term | None) -> None:
-        if term and term.held:
+    async def _acquire_with_own_lease(self) -> Term:
+        """Wait for the lock, also through outages and the loss of the lease."""
+        lease, until_s = self._lease, deadline_in(self._wait_s)
+        while True:
+            try:
+                await lease.begin()
+                return await acquire(self._key, self._name, lease, until_s - now_s())
+            except LeaseLost:
+                if now_s() >= until_s:
+                    raise
+            except Taken:
+                await lease.end()  # now, because the program may be about to exit
+                raise
+            except FoodError as error:
+                # A client that has never reached food may have the wrong endpoints or key, and must say so.
+                if not lease.number or not await lease.food._outlast(error, lambda: now_s() >= until_s):
+                    raise
+
+    def _abandon(self, term: Term | None) -> None:
+        if self._owns_lease:
+            self._lease._abandon()
+        elif term and term.held:
             self._lease.free(term.key, term.token)
 
 
-async def terms(key: bytes, name: bytes, lease: Lease) -> AsyncIterator[Term]:
+class Patience:
+    """The limit of the wait for a leadership or a job: it is over after `wait_s`, or when the lease is ended."""
+
+    def __init__(self, lease: Lease, wait_s: float | None):
+        self._lease = lease
+        self._wait_s = wait_s
+        self.restart()
+
+    def restart(self) -> None:
+        self._until_s = deadline_in(self._wait_s)
+
+    def is_over(self) -> bool:
+        return self._lease.stopped or now_s() >= self._until_s
+
+    async def outlast(self, error: BaseException) -> bool:
+        """Wait for the end of the outage that `error` shows. Return False if the caller must raise it instead."""
+        if not self._lease.number:  # a client that has never reached food may have the wrong endpoints or key
+            return False
+        if await self._lease.food._outlast(error, self.is_over):
+            return True
+        return is_outage(error) and self._lease.stopped
+
+
+async def terms(key: bytes, name: bytes, lease: Lease, wait_s: float | None = None) -> AsyncIterator[Term]:
     """Campaign in the election `key`, and yield a `Term` (one period as the leader) each time this process wins.
 
     After each period ends, campaign again, replacing a lost lease, until the lease is ended. Breaking out of the
@@ -561,6 +626,7 @@ async def terms(key: bytes, name: bytes, lease: Lease) -> AsyncIterator[Term]:
     """
     which = key, name
     lease.stopped = False
+    patience = Patience(lease, wait_s)
     while not lease.stopped:
         claim = Claim(lease)
         known = lease.left.get(which)  # a term that the application has been given
@@ -570,18 +636,24 @@ async def terms(key: bytes, name: bytes, lease: Lease) -> AsyncIterator[Term]:
             else:
                 known = None
                 await lease.renew_lost()
-                term = await claim.acquire(key, name, give_up=lambda: which in lease.left)
+                term = await claim.acquire(
+                    key, name, give_up=lambda: which in lease.left or not lease.held or patience.is_over()
+                )
             if term:
                 yield (known := term)  # one step, so that no exception finds `known` set before the hand-over
                 await term.wait()
+                patience.restart()
+            elif patience.is_over() and which not in lease.left:
+                return
         except LeaseLost:
             continue
-        except BaseException:  # also if the loop was left by `break`: that closes this generator
+        except BaseException as error:  # also if the loop was left by `break`: that closes this generator
             if known:
                 lease.left[which] = known
-            else:
-                claim.abandon()
-            raise
+                raise
+            claim.abandon()
+            if not await patience.outlast(error):
+                raise
 
 
 class Job:
@@ -591,10 +663,12 @@ class Job:
         id: The job's ID within its queue.
         value: The value that was passed to `Queue.add`, as bytes.
         term: The reservation. Pass it as `only_if` to write only while this worker still has the job.
+        attempts: 1 at first, and one more after each `give_back`. A worker that dies or loses its lease does not count.
     """
 
-    def __init__(self, item: Item, term: Term, lease: Lease):
+    def __init__(self, item: Item, term: Term, lease: Lease, attempts: int = 1):
         self.id, self.value = item.id, item.value
+        self.attempts = attempts
         self.term = term
         self._item, self._lease = item, lease
         self._maybe_done = False
@@ -607,11 +681,22 @@ class Job:
     async def done(self) -> None:
         """Mark the job as done, which removes it from the queue.
 
-        After `OutcomeUnknown` or an interruption it is safe to call this again.
+        This waits through an outage for as long as the lease lasts. After an interruption it is safe to call it again.
 
         Raises:
-            LeaseLost: The reservation was lost, so another worker may have the job.
+            LeaseLost: The reservation was lost, so another worker may have the job. If `maybe_executed` is true, the
+                job may have been removed even so.
         """
+        if not await self._while_lease_lasts(self._remove):
+            error = LeaseLost(
+                f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
+            )
+            error.maybe_executed = self._maybe_done
+            raise error
+        self._maybe_done = False  # last, so that the call can be repeated after any interruption
+
+    async def _remove(self) -> bool:
+        """Try once to remove the job. Return False if the reservation was lost."""
         removal = [Delete(self._item.key), Delete(self.term.key)]
         # `_maybe_done` says that a call may have removed the job without returning. Set it before the write, because an
         # exception such as KeyboardInterrupt may strike at any point after that.
@@ -623,21 +708,59 @@ class Job:
         except FoodError as error:
             self._maybe_done = is_repetition or error.maybe_executed
             raise
-        has_same_lease = self._lease.held and self._lease.number == self.term.lease_number
+        has_same_lease = self._has_same_lease()
         self.term.over()
-        if not result:
-            # While the lease lasts, no other worker gets the job. So if it is gone, the earlier call removed it.
-            was_done_earlier = is_repetition and has_same_lease and result.answers == [None]
-            if not was_done_earlier:
-                self._maybe_done = False
-                raise LeaseLost(
-                    f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
-                )
-        self._maybe_done = False  # last, so that the call can be repeated after any interruption
+        if result:
+            return True
+        self._maybe_done = is_repetition and result.answers == [None]
+        # While the lease lasts, no other worker gets the job. So if it is gone, the earlier call removed it.
+        return self._maybe_done and has_same_lease
 
-    async def give_back(self) -> None:
-        """Return the job to the queue, so that any worker can reserve it."""
-        await self.term.end()
+    async def give_back(self, delay_s: float = 0) -> None:
+        """Return the job to its place in the queue, so that any worker can reserve it.
+
+        This waits through an outage for as long as the lease lasts. If the reservation is lost, it does nothing.
+
+        Args:
+            delay_s: Offer the job to no worker for so many seconds, so that later jobs go first. A delay is at least
+                1 s, and a failover can prolong it. Without one, the oldest job is offered again at once. While the
+                store is full, the job is neither delayed nor counted.
+        """
+        if type(delay_s) not in (int, float) or not 0 <= delay_s <= TTL_S_MAX:
+            raise invalid("give_back", "delay_s", f"a number of seconds from 0 to {TTL_S_MAX}", delay_s)
+        try:
+            self.term.over()
+            await self._while_lease_lasts(partial(self._return_to_queue, delay_s))
+        except BaseException:  # as in `Term.end`
+            self._lease.free(self.term.key, self.term.token)
+            raise
+
+    async def _return_to_queue(self, delay_s: float) -> None:
+        food, item, taken = self._lease.food, self._item, self.term.key
+        with suppress(NoSpace, LeaseLost, TooLarge):  # the lease is that of the delay
+            # During a delay, the job stays reserved under a lease that nobody renews. Every release honors that.
+            release = Put(taken, "", await food.grant(max(delay_s, TTL_S_MIN))) if delay_s else Delete(taken)
+            # The job's version counts its attempts. A key of its own would be left behind by an older client's `done`.
+            if await food.txn([self.term, item], [Put(item.key, item.value), release]):
+                return
+        await food.txn([self.term], [Delete(taken)])
+
+    def _has_same_lease(self) -> bool:
+        return self._lease.held and self._lease.number == self.term.lease_number
+
+    async def _while_lease_lasts(self, step: Callable[[], Awaitable[T]]) -> T | None:
+        """Run `step`, and again after each outage. Return None if the job's lease is lost in one.
+
+        If an outage ended the step, the job would stay reserved by a worker that has moved on.
+        """
+        while True:
+            try:
+                return await step()
+            except FoodError as error:
+                if not is_outage(error) or self._lease.food._why_unusable():
+                    raise
+                if not await self._lease.food._outlast(error, lambda: not self._has_same_lease()):
+                    return None
 
 
 class Queue:
@@ -664,43 +787,76 @@ class Queue:
         number = f"{await self._food.revision():019}-{random.getrandbits(32):08x}"
         await self._food.put(self._name + b"waiting/" + number.encode(), value, only_if=0)
 
-    async def jobs(self, lease: Lease) -> AsyncIterator[Job]:
-        """Reserve and yield the oldest unreserved job, repeatedly. Wait whenever there is none.
+    async def jobs(self, lease: Lease, wait_s: float | None = None) -> AsyncIterator[Job]:
+        """Reserve and yield the oldest job that is neither reserved nor delayed, repeatedly. Wait if there is none.
+
+        This waits through outages, and replaces a lost lease. Iteration stops when any thread or task ends the lease.
 
         Args:
-            lease: A started lease. When it ends, the unfinished jobs return to the queue.
+            lease: A started lease. When it ends or is lost, the unfinished jobs return to the queue.
+            wait_s: Stop the iteration after so many seconds without a job, checked about once a second. 0 yields only
+                the jobs that are ready. The default is to wait indefinitely.
 
         Yields:
             A `Job`. Call its `done` or `give_back`.
 
         Raises:
-            LeaseLost: A job could not be reserved because the lease has ended or was never started.
+            LeaseLost: The lease was never started. Or it is lost, and held a lock or leadership when the iteration
+                began: a new lease would not have that.
+            Unavailable: `wait_s` has run out during an outage.
         """
         lease = as_lease("jobs", lease)
-        while True:
-            taken, revision = await self._food.snapshot(self._name + b"taken/")
-            ids = {item.id for item in taken}
-            oldest = await self._food.range(self._name + b"waiting/", limit=len(ids) + 1)
-            free = next((item for item in oldest if item.id not in ids), None)
-            if free is None:
-                await self._wait_for_change(revision)
-                continue
-            claim, job = Claim(lease), None
+        patience = Patience(lease, as_seconds("jobs", "wait_s", wait_s))
+        index(lease)  # raises LeaseLost if it was never started
+        locks = [term.key for term in list(lease.terms.values()) if type(term) is Term]
+        while not lease.stopped:
+            if locks and not lease.held and not lease.stopped:
+                raise LeaseLost(f"jobs: the lease is lost, and with it the lock {display_text(locks[0])}")
+            claim, job = Claim(lease, Reservation), None
             try:
-                term, _ = await claim.take(self._name + b"taken/" + free.id.encode(), "", [free])
-                if term:
-                    yield (job := Job(free, term, lease))  # one step, as in `terms`
-            except BaseException:
-                if job is None:
-                    claim.abandon()
-                raise
-            if not term:  # all workers want the same job, so those that have lost it go on one at a time
-                await self._wait_for_change(revision)
+                if not lease.held and not locks:
+                    await lease.renew_lost()
+                taken, revision = await self._food.snapshot(self._name + b"taken/")
+                free, attempts = await self._oldest_except({item.id for item in taken})
+                if free:
+                    term, _ = await claim.take(self._name + b"taken/" + free.id.encode(), "", [free])
+                    if term and term.held:
+                        yield (job := Job(free, term, lease, attempts))  # one step, as in `terms`
+                        patience.restart()
+                        continue
+                elif patience.is_over():
+                    return
+                # All workers want the same job, so those that have lost it go on one at a time, too.
+                await self._wait_for_change(revision, lease, patience)
+            except LeaseLost:
+                continue
+            except BaseException as error:
+                if job:
+                    raise
+                claim.abandon()
+                if not await patience.outlast(error):
+                    raise
 
-    async def _wait_for_change(self, after: int) -> None:
+    async def _oldest_except(self, ids: set[str]) -> tuple[Item | None, int]:
+        """Return the oldest job whose ID is not among `ids`, if there is one, and the version of its key."""
+        first: bytes | None
+        first, stop = span("jobs", self._name + b"waiting/")
+        while first is not None:
+            reply = await self._food._list("rows", (first, stop, min(len(ids) + 1, PAGE_KEYS), False, 0), False)
+            page = parse_page(reply, first)
+            for item, row in zip(page.items, reply[0], strict=True):
+                if item.id not in ids:
+                    return item, row[VERSION_FIELD]
+            first = page.next
+        return None, 0
+
+    async def _wait_for_change(self, after: int, lease: Lease, patience: Patience) -> None:
         """Wait until this worker's turn to look at a change of the queue after the revision `after`."""
         first, stop = span("jobs", self._name, b"", None)
         cluster = ""
         with suppress(Compacted):  # the caller reads the queue again
-            while not (changes := await self._food._wait_for_turn(first, stop, after, cluster)).events:
+            while lease.held and not patience.is_over():
+                changes = await self._food._wait_for_turn(first, stop, after, cluster, lambda: lease.stopped)
+                if changes.events:
+                    return
                 after, cluster = changes.revision, changes.cluster

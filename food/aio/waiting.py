@@ -9,6 +9,7 @@ from typing import Any
 Work = Callable[[], Coroutine[Any, Any, None]]
 
 RENEWERS = 1  # tasks that renew a lease; whatever blocks one task blocks them all
+INTERRUPTIONS = (KeyboardInterrupt, asyncio.CancelledError)  # `asyncio.run` turns Ctrl-C into a cancellation
 
 _tasks: set[asyncio.Task[None]] = set()  # strong references: the event loop keeps only weak ones
 
@@ -24,6 +25,10 @@ class Flag(asyncio.Event):
         except TimeoutError:
             pass
         return self.is_set()
+
+
+def call_if_blocking(_: Work) -> None:
+    """Do nothing. The blocking client does this work at once, where the asyncio client cannot wait for it."""
 
 
 def start(work: Work) -> None:

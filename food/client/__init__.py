@@ -1,7 +1,7 @@
 """The blocking client library, which applications import with `from food import Client`.
 
 It implements the daemon's wire protocol, but imports none of the daemon's code. food/aio has the same client for
-asyncio, and deploy/sync-client generates range_reader.py, keys.py, leases.py and client.py from that.
+asyncio, and deploy/sync-client generates the modules here that say so from that.
 """
 
 from food.client.client import Client, Members
@@ -21,37 +21,52 @@ from food.client.errors import (
     TooLarge,
     Unavailable,
 )
-from food.client.leases import Lease, Term
-from food.client.listing import Event, Item, Row
+from food.client.keys import Export
+from food.client.leases import Job, Lease, Locking, Queue, Term
+from food.client.listing import Changes, Event, Item, LeaseInfo, Row, Snapshot
 from food.client.status import Status
-from food.client.transaction import Delete, Get, Put
+from food.client.transact import Transaction
+from food.client.transaction import Delete, Found, Get, Put, Txn
+from food.client.watches import Mirror, Watch
 
 __all__ = [
     "BadRequest",
+    "Changes",
     "Client",
     "Compacted",
     "CompareFailed",
     "Condition",
     "Delete",
     "Event",
+    "Export",
     "FoodError",
+    "Found",
     "Get",
     "Item",
+    "Job",
     "Lease",
+    "LeaseInfo",
     "LeaseLost",
+    "Locking",
     "Members",
+    "Mirror",
     "NoSpace",
     "OutcomeUnknown",
     "PermissionDenied",
     "ProtocolError",
     "Put",
+    "Queue",
     "Refused",
     "Row",
+    "Snapshot",
     "Status",
     "Taken",
     "Term",
     "TooLarge",
+    "Transaction",
+    "Txn",
     "Unavailable",
+    "Watch",
     "absent",
     "at_revision",
 ]

@@ -9,9 +9,9 @@ Each function raises BadRequest or TooLarge. `op` and `name` identify the method
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import index
-from typing import Any, TypeGuard
+from typing import Any, TypeGuard, TypeVar
 
 from food.client.discovery import zmq_address
 from food.client.errors import BadRequest
@@ -21,6 +21,8 @@ from food.shared.wire.codec import short_repr
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 TTL_S_MIN, TTL_S_MAX = 1, 10**10
 BYTES = (bytes, bytearray, memoryview)
+
+Function = TypeVar("Function", bound=Callable[..., object])
 
 
 def invalid(op: str, name: str, expected: str, given: object) -> BadRequest:
@@ -83,6 +85,12 @@ def as_endpoint(op: str, given: object) -> str:
 def as_flag(op: str, name: str, given: object) -> bool:
     if type(given) is not bool:
         raise invalid(op, name, "True or False", given)
+    return given
+
+
+def as_callable(op: str, name: str, given: Function) -> Function:
+    if not callable(given):
+        raise invalid(op, name, "a function", given)
     return given
 
 

@@ -198,12 +198,12 @@ class Channels:
         assert isinstance(status, Status)
         return status
 
-    def close(self) -> None:
+    def close(self, wait_s: float = CLOSE_WAIT_S) -> None:
         """Close the sessions and the sockets. A channel that other threads are using is closed once they are done."""
         self._closed = True
         if self._pid != os.getpid():  # this is a forked child, and the sessions and sockets belong to its parent
             return
-        deadline = time.monotonic() + CLOSE_WAIT_S
+        deadline = time.monotonic() + wait_s
         for shared in list(self._shared.values()):  # a copy, because another thread may add a channel meanwhile
             shared.close(deadline)
         self._close_direct_if_free(deadline)

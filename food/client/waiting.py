@@ -17,6 +17,7 @@ Work = Callable[[], None]
 # Threads that take turns at renewing a lease. The garbage collector can run a slow finalizer in any thread, but only in
 # one at a time.
 RENEWERS = 2
+INTERRUPTIONS = (KeyboardInterrupt,)
 
 
 class Flag:
@@ -46,6 +47,10 @@ class Flag:
         finally:
             self._gates.discard(gate)
         return self._is_set
+
+
+def call_if_blocking(work: Work) -> None:
+    work()
 
 
 def start(work: Work) -> None:

@@ -42,7 +42,7 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
     leading = example("locks.md", "Elect a leader in Python")
     assert "term.wait(60)" in leading
     leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.1)")
-    following = example("python.md", "Watch for changes")
+    following = example("python.md", "Keep a local copy of keys")
     endpoints = ",".join(f"{settled.lab.address(node)}:{settled.client_port}" for node in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
     seen, errors = settled.directory / "settings.txt", settled.directory / "errors.txt"
@@ -87,4 +87,4 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
     # The lease's expiry takes a revision. During the next test's load, that would look like a duplicated write.
     settled.empty_store()
     found = numbers()
-    assert found == list(range(found[0], found[0] + len(found))), "a change is missing, doubled or out of order"
+    assert found == sorted({*found}), "the mirror has repeated a state, or gone back"

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from food.aio.channels import POLL_S, Channels
-from food.client.channels import Settings
+from food.client.channels import CLOSE_WAIT_S, Settings
 from food.client.retry import Request, Requester, parse_reply
 from food.gateway.backend.subscription import Subscription
 from food.shared.wire import credentials
@@ -63,9 +63,9 @@ class FastChannel(Channels):
         is_doubtful = finder.target == self._own or finder.epoch < 0
         return finder.target is not None and not (is_doubtful and finder.is_seeking)
 
-    async def close(self) -> None:
+    async def close(self, wait_s: float = CLOSE_WAIT_S) -> None:
         self._disconnect()
-        await super().close()
+        await super().close(wait_s)
 
     def _send_soon(self, requester: Requester) -> None:
         request = requester.request

@@ -147,6 +147,20 @@ async def manual_lease(food: Any) -> None:
         await do(method(number))
 
 
+def transact(food: Any) -> Any:
+    async def change(tx: Any) -> None:
+        await tx.get(KEY)
+        tx.put(KEY, "interrupted")
+
+    return food.transact(
+        (lambda tx: tx.get(KEY) and tx.put(KEY, "interrupted")) if isinstance(food, Client) else change
+    )
+
+
+async def mirror(food: Any) -> None:
+    await leave(await enter(food.mirror(KEY, bytes)))
+
+
 async def tolerating(error: type[Exception], call: Callable[[], Any]) -> None:
     with suppress(error):
         await do(call())
@@ -156,6 +170,11 @@ async def tolerating(error: type[Exception], call: Callable[[], Any]) -> None:
 REQUESTS: dict[str, Callable[[Any, int], Any]] = {
     "put": lambda food, _: food.put(KEY, "interrupted"),
     "put_if": lambda food, revision: food.put(KEY, "interrupted", only_if=revision),
+    "put_expiring": lambda food, _: food.put(KEY, "interrupted", ttl_s=HOUR_S),
+    "transact": lambda food, _: transact(food),
+    "mirror": lambda food, _: mirror(food),
+    "watch_with_timeout": lambda food, revision: food.watch(KEY, after=revision - 1).next(HOUR_S),
+    "changes": lambda food, revision: food.changes(KEY, after=revision - 1),
     "cas": lambda food, _: tolerating(CompareFailed, lambda: food.cas(KEY, 0, "interrupted")),
     "get": lambda food, _: food.get(KEY),
     "delete": lambda food, _: food.delete(KEY),

@@ -227,18 +227,19 @@ def test_a_job_whose_worker_dies_is_given_to_another(food: Client) -> None:
 
 
 def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(food: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    queue, list_keys, rival = food.queue("mail"), food.range, []
+    queue, rival = food.queue("mail"), []
+    find = queue._oldest_except
     queue.add("first")
     queue.add("second")
     with food.lease(ttl_s=60) as lease, food.lease(ttl_s=60) as rivals_lease:
 
-        def list_and_lose(*arguments, **options):
-            monkeypatch.setattr(food, "range", list_keys)
-            found = list_keys(*arguments, **options)
+        def find_and_lose(ids):
+            monkeypatch.setattr(queue, "_oldest_except", find)
+            found = find(ids)
             rival.append(next(iter(queue.jobs(rivals_lease))))
             return found
 
-        monkeypatch.setattr(food, "range", list_and_lose)
+        monkeypatch.setattr(queue, "_oldest_except", find_and_lose)
         assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
 
 

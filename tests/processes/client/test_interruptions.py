@@ -53,7 +53,7 @@ LONG_SCENARIOS = (
 STRIDE = size(4, 4, 1)  # between the points of a sweep that are outside API_FILES
 POLL_S = 0.001
 TRANSPORT_FILES = ("channels.py", "shared_channel.py", "sockets.py")
-API_FILES = ("range_reader.py", "keys.py", "leases.py", "client.py", "waiting.py")
+API_FILES = ("range_reader.py", "keys.py", "leases.py", "watches.py", "transact.py", "client.py", "waiting.py")
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # an interrupted constructor drops what it opened
 
@@ -234,7 +234,7 @@ class Disturbance(NamedTuple):
                 return False  # …and this is the same as the event loop dropping a callback
         elif point.event != "line":
             return False
-        if outermost.co_name in ("_keep_alive", "_free"):
+        if outermost.co_name in ("_keep_alive", "_free", "_follow", "fetch_in_background"):
             return False  # a background task, and not the call under test
         if scenario in DEEP and (self.act is interrupt or code.co_filename.endswith(TRANSPORT_FILES)):
             return True

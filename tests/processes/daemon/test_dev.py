@@ -40,13 +40,13 @@ def runtime_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def dev(directory: Path, *options: str) -> Iterator[subprocess.Popen[str]]:
+def dev(directory: Path, *options: str, suggests: str = "foodctl put") -> Iterator[subprocess.Popen[str]]:
     """Run `food dev data` in the directory. The body begins once it serves."""
     argv = [sys.executable, "-P", "-m", "food", "dev", "data", *options]  # -P: as the installed command does
     place = {"cwd": directory, "env": os.environ | {"PYTHONPATH": str(ROOT)}}
     process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **place)
     try:
-        assert "foodctl put" in process.stdout.readline()
+        assert suggests in process.stdout.readline()
         yield process
     finally:
         process.terminate()
@@ -142,6 +142,18 @@ def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp
         with pytest.raises(NoSpace, match=r"1\.0 MiB.*quota_mib"):
             food.put("c", value)
         assert food.delete_all("") == 2 and food.put("c", value)
+
+
+def test_a_second_dev_server_runs_beside_the_first_and_no_client_guesses_which_is_meant(tmp_path: Path) -> None:
+    (tmp_path / "other").mkdir()
+    with dev(tmp_path), Client(timeout_s=HANG_TIMEOUT_S) as first:
+        with dev(tmp_path / "other", suggests="foodctl --id dev-2 put"), Client(node_id="dev-2") as second:
+            second.put("lamp", "on")
+            assert first.get("lamp") is None
+            with pytest.raises(Unavailable, match=r"food dev.*dev-2.*--id"):
+                Client()
+            assert "on" in Foodctl()("--id", "dev-2", "get", "lamp", code=0).out
+        Client().close()
 
 
 @only_long

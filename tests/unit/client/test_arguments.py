@@ -10,6 +10,7 @@ import asyncio
 import inspect
 import math
 import random
+import traceback
 from pathlib import Path
 
 import pytest
@@ -111,7 +112,11 @@ RULES = {
     **dict.fromkeys(("revision", "expected_revision", "change_members.number"), (is_natural, 1)),
     **dict.fromkeys(("at", "after", "limit"), (optional(is_natural), None)),
     **dict.fromkeys(("lease", "number"), (is_int64, 7)),
-    **dict.fromkeys(("lock.lease", "elect.lease", "jobs.lease"), (lambda value: False, LEASE)),
+    **dict.fromkeys(("elect.lease", "jobs.lease"), (lambda value: False, LEASE)),
+    "lock.lease": (lambda value: value is None, LEASE),
+    **dict.fromkeys(("decode", "transact.change"), (callable, lambda tx: tx.get("k"))),
+    "condition": (is_condition, absent("k")),
+    "delay_s": (seconds(0, 10**10), 0),
     "only_if": (optional(lambda value: is_natural(value) or is_condition(value)), None),
     "when": (list_of(is_condition), ()),
     **dict.fromkeys(("then", "otherwise"), (list_of(lambda value: type(value) in (Put, Delete, Get)), ())),
@@ -121,6 +126,8 @@ RULES = {
     "queue.name": (text(0, 8155), "q"),
     "ttl_s": (seconds(1, 10**10), 5),
     "lease.ttl_s": (optional(seconds(1, 10**10)), 5),
+    "put.ttl_s": (optional(seconds(1, 10**10)), None),
+    "put.lease": (is_int64, 0),
     "timeout_s": (optional(seconds(0)), None),
     **dict.fromkeys(("wait_s", "seconds"), (optional(seconds(-math.inf)), 0)),
     "op": (one_of("add", "remove"), "add"),
@@ -131,6 +138,7 @@ RULES = {
 }
 # Arguments that are nested in others: how to pass one, and which values are valid.
 NESTED = [
+    (lambda client, value: client.put("k", "v", lease=7, ttl_s=value), lambda value: value is None),
     (lambda client, value: client.txn(then=[Put(value, "v")]), is_key),
     (lambda client, value: client.txn(then=[Put("k", value)]), is_value),
     (lambda client, value: client.put("k", value, only_if=1), is_value),
@@ -170,9 +178,9 @@ def outcome(request, monkeypatch):
         raise Sent
 
     async def finish(result):
-        if inspect.isasyncgen(result):
+        if hasattr(result, "__anext__"):
             await anext(result, None)
-        elif inspect.isgenerator(result):
+        elif hasattr(result, "__next__"):
             next(result, None)
         elif inspect.isawaitable(result):
             await result
@@ -184,13 +192,15 @@ def outcome(request, monkeypatch):
             return "refused"
         except Sent:
             pass
+        except TypeError as error:  # a function of the wrong kind, such as `len`, was called
+            assert any(frame.name == "transact" for frame in traceback.extract_tb(error.__traceback__))
         return "accepted"
 
     with asyncio.Runner() as runner:
         client = run.client = request.param.Client([ENDPOINT])
         monkeypatch.setattr(client._channels, "run", send)
         monkeypatch.setattr(client._channels, "status", send)
-        run.term_class = request.param.Term
+        run.package = request.param
         yield run
         runner.run(finish(client.close()))
 
@@ -205,13 +215,16 @@ def test_every_parameter_is_checked_before_the_first_request(outcome):
     client = outcome.client
     lease = client.lease()
     lease.number = 7
-    owners = client, lease, client.queue("q"), outcome.term_class(lease, 7, b"k", 1)
+    package, item = outcome.package, Item(b"q/waiting/1", b"", 1)
+    term = package.Term(lease, 7, b"k", 1)
+    owners = client, lease, client.queue("q"), term, package.Job(item, term, lease), package.Transaction(client)
     unused = set(RULES)
     for owner in owners:
         for name, _ in inspect.getmembers(type(owner), inspect.isfunction):
             if name.startswith("_") or name in INTERNAL:
                 continue
             method = getattr(owner, name)
+            lease.stopped = False  # `end` is among the methods, and `jobs` sends nothing after it
             parameters = [one for one in inspect.signature(method).parameters if one != "args"]
             rule_names = {one: f"{name}.{one}" if f"{name}.{one}" in RULES else one for one in parameters}
             unused -= set(rule_names.values())

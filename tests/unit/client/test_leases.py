@@ -6,7 +6,7 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -274,7 +274,7 @@ def test_waiting_candidate_stops_when_lease_ends(client: Client, monkeypatch: py
 def test_a_waiter_for_a_lock_stops_when_its_lease_is_lost(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """It must not wait for the holder, only to learn then that it cannot have the lock (etcd issue 19597)."""
 
-    def lose_lease(first: bytes, stop: bytes, after: int, cluster: str) -> Changes:
+    def lose_lease(first: bytes, stop: bytes, after: int, cluster: str, give_up: object) -> Changes:
         assert lease.held, "it waits on without a lease"
         client.revoke(lease.number)
         with pytest.raises(LeaseLost):
@@ -320,10 +320,9 @@ def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster
     with client.lease(ttl_s=60) as lease:
         job = next(iter(queue.jobs(lease)))
         cluster.faults.append("mute")
-        with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
-            job.done()
-        job.term.over()  # as when a renewal finds that the job's key is no longer attached to the lease
-        job.done()
+        with timing_out(lambda requester: not cluster.faults and job.term.held and not job.term.over()):
+            job.done()  # `over`: as when a renewal finds that the job's key is no longer attached to the lease
+        assert client.count("mail/") == 0
         with pytest.raises(LeaseLost):
             job.done()
 
@@ -376,3 +375,41 @@ def test_worker_rescans_jobs_after_compaction(client: Client, monkeypatch: pytes
     monkeypatch.setattr(client, "_wait_for_turn", changes)
     with client.lease(ttl_s=60) as lease:
         assert next(iter(queue.jobs(lease))).text == "hello"
+
+
+@pytest.mark.parametrize("is_lease_lost", [False, True])
+@pytest.mark.parametrize("end", ["done", "give_back"])
+def test_no_job_stays_reserved_after_an_outage(client: Client, monkeypatch, end: str, is_lease_lost: bool) -> None:
+    def fail_once(*_: object, **__: object) -> None:
+        monkeypatch.setattr(client, "txn", txn)
+        if is_lease_lost:
+            lease.end()
+        raise Unavailable("no primary answered")
+
+    txn = client.txn
+    client.queue("mail").add("hello")
+    with client.lease(HOUR_S) as lease:
+        job = next(client.queue("mail").jobs(lease))
+        monkeypatch.setattr(client, "txn", fail_once)
+        with pytest.raises(LeaseLost) if is_lease_lost and end == "done" else nullcontext():
+            getattr(job, end)()
+        assert not job.term.held and client.count("mail/taken/") == 0
+        assert client.count("mail/waiting/") == (is_lease_lost or end == "give_back")
+
+
+def test_a_client_that_has_never_reached_food_does_not_wait_silently(client: Client, cluster: FakeCluster) -> None:
+    cluster.primary = None
+    with timing_out(lambda _: True):
+        with pytest.raises(Unavailable):
+            next(client.elect("leader", "me", client.lease(60)))
+        with pytest.raises(Unavailable), client.lock("backup"):
+            pass
+
+
+@pytest.mark.parametrize("has_own_lease", [False, True])
+def test_a_lock_is_released_after_ctrl_c(client: Client, has_own_lease: bool) -> None:
+    with client.lease(HOUR_S) as lease:
+        with pytest.raises(KeyboardInterrupt), client.lock("backup", None if has_own_lease else lease) as term:
+            raise KeyboardInterrupt
+        assert not term.held
+        eventually("the lock is free", lambda: client.get("backup") is None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -40,7 +41,7 @@ def fail_after(took_s: float, client: Client, monkeypatch: pytest.MonkeyPatch) -
         raise Unavailable("no primary")
 
     monkeypatch.setattr(client._channels, "run", watch)
-    monkeypatch.setattr(keys, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(keys, "time", SimpleNamespace(**vars(time) | {"monotonic": lambda: now}))
 
 
 @pytest.mark.parametrize(
