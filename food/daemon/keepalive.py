@@ -17,8 +17,6 @@ from food.core.replica import Replica
 REPEAT_MS = 200
 # Repetitions may cover this much of any WINDOW_MS of real time. Otherwise a crawling node would keep its role for good.
 COVERED_MS_MAX, WINDOW_MS = 3_000, 60_000
-# A large deletion adds to that, because its last step and its flush would take just as long on any other node.
-DELETED_KEYS_PER_COVERED_MS = 200
 
 
 class Keepalive:
@@ -27,29 +25,22 @@ class Keepalive:
     def __init__(self) -> None:
         self.last_sent: Heartbeat | Ack | None = None
         self._repeated_ms = 0
-        self._credited_deletion = 0  # its revision
         self._covered: deque[tuple[int, int]] = deque()  # when each counted silence ended, and how long it was
 
     def take_due(
-        self, replica: Replica, iteration_began_ms: int, now_ms: int, *, after_timely_sync: bool = False
+        self, replica: Replica, iteration_began_ms: int, now_ms: int, *, is_excused: bool = False
     ) -> Heartbeat | Ack | None:
         """Return the message that the caller must repeat now, or None.
 
-        A repetition after a timely sync does not count against COVERED_MS_MAX, because a slow disk is no failure.
+        With `is_excused`, the repetition does not count against COVERED_MS_MAX, because the delay is no failure.
         """
         silent_ms = now_ms - max(iteration_began_ms, self._repeated_ms)
         if silent_ms < REPEAT_MS or not self._has_same_role(replica):
             return None
-        self._credit_deletion(*replica.local.state.last_deletion, now_ms)
-        if not after_timely_sync and not self._try_to_cover(silent_ms, now_ms):
+        if not is_excused and not self._try_to_cover(silent_ms, now_ms):
             return None
         self._repeated_ms = now_ms
         return self.last_sent
-
-    def _credit_deletion(self, revision: int, key_count: int, now_ms: int) -> None:
-        if revision != self._credited_deletion:
-            self._credited_deletion = revision
-            self._covered.append((now_ms, -(key_count // DELETED_KEYS_PER_COVERED_MS)))
 
     def _try_to_cover(self, silent_ms: int, now_ms: int) -> bool:
         """Count a silence against COVERED_MS_MAX if it still fits, and return whether it did."""

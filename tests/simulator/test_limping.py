@@ -34,7 +34,7 @@ def stalled_backup_is_killed():
 
 
 def slow_syncs_count_as_silence():
-    return replaced(Keepalive, "take_due", lambda original, *arguments, after_timely_sync: original(*arguments))
+    return replaced(Keepalive, "take_due", lambda original, *arguments, is_excused: original(*arguments))
 
 
 @contextmanager

@@ -18,7 +18,7 @@ replacement.py uses the same record, and the same refusal of other requests, to 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from itertools import islice
@@ -51,7 +51,7 @@ from food.core.state.commands import (
 )
 from food.core.state.leases import FEW_LEASES_MAX, ID_MIN, LEASES_MAX, Lease, LeaseTable
 from food.core.state.rows import HASH_BYTES, Keys, Row, StateBuilder, keys_in
-from food.core.state.transaction import CHANGED_KEYS_MAX, lease_keys_max
+from food.core.state.transaction import CHANGED_KEYS_MAX, check_room
 from food.core.state.users import ROOT, SHARED, Table, check_version
 from food.shared.wire.queries import ROW_KEY, ROW_LEASE, ROW_REVISION, ROW_VALUE
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
@@ -374,12 +374,15 @@ def _load_batch(state: State, name: str, leases: Iterable[list[int]], rows: Iter
         raise InvalidCommand(
             "bad_request", "the import has more keys, leases or bytes, or later revisions, than announced"
         )
-    for lease_id, added_keys in Counter(row[ROW_LEASE] for row in new_rows.values() if row[ROW_LEASE]).items():
-        lease = state.leases.get(lease_id)
-        if lease is None and lease_id not in new_leases:
+    keys_by_lease = defaultdict[int, list[bytes]](list)
+    for key, row in new_rows.items():
+        if lease_id := row[ROW_LEASE]:
+            keys_by_lease[lease_id].append(key)
+    for lease_id, keys in keys_by_lease.items():
+        if lease_id not in state.leases and lease_id not in new_leases:
             raise InvalidCommand("no_lease", f"lease {lease_id} must be imported before its keys")
-        if added_keys + len(lease.keys if lease else ()) > (keys_max := lease_keys_max(state.log_version)):
-            raise InvalidCommand("too_large", f"a lease holds at most {keys_max} keys")
+        lease = state.leases.get(lease_id) or Lease(new_leases[lease_id])
+        check_room(lease_id, lease, len(keys), sum(map(len, keys)), state.log_version)
     for lease_id, ttl_ms in new_leases.items():
         state.load_lease(lease_id, Lease(ttl_ms))
     built = StateBuilder()

@@ -6,7 +6,7 @@ checkpoints of long leases: see lease_clock.py.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import islice
@@ -19,12 +19,14 @@ from sortedcontainers import SortedList
 from food.conditions.refusals import Reason
 from food.core.state.commands import Result
 from food.core.state.rows import HASH_BYTES, Records
+from food.core.state.sorted_keys import RowDamaged, SortedKeys, check_keys
 from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
 # The most that the core's clock advances per loop iteration (food/daemon/clock.py). A message that arrives during an
 # iteration may be this much newer than the iteration's timestamp.
 ITERATION_MS_MAX = 400
 LISTED_KEYS_MAX, LISTED_BYTES_MAX = 16_000, 10 * 1024 * 1024  # of one lease's keys in a reply
+INDEXED_KEYS_MIN = 32  # fewer keys are examined about as quickly as an index is searched
 ID_MIN = -(2**63)
 # The table's resize, copy and release cannot be interrupted, and must stay far below the watchdog's limit.
 LEASES_MAX = 1_000_000
@@ -52,7 +54,11 @@ NO_OWNER = Owner()
 
 @dataclass(slots=True)
 class Lease:
-    """A lease. Only `keys` changes in place, so a shallow copy of the table preserves all that is stored."""
+    """A lease. Only its keys change in place, so a shallow copy of the table preserves all that is stored.
+
+    Invariant: a lease with INDEXED_KEYS_MIN keys or more has an `index`, unless one of them is damaged. So neither a
+    permission check nor a revoke has to visit all keys in one step.
+    """
 
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
@@ -60,16 +66,41 @@ class Lease:
     checkpoint_ms: int = 0  # at most this much of a confirmed TTL remains; 0 without a checkpoint
     added_hash: int = field(default=0, compare=False)  # what the state hash got for it; differs from `hash` if damaged
     keys_bytes: int = field(default=0, compare=False)  # the total length of `keys`
+    index: SortedKeys | None = field(default=None, compare=False)  # the same objects as in `keys`
+
+    def load_keys(self, keys: set[bytes], on_progress: Callable[[], None] = lambda: None) -> None:
+        """Take ownership of `keys`, in place of the former ones."""
+        self.keys = keys
+        self.keys_bytes = sum(map(len, keys))
+        self.index = SortedKeys.of([*keys], on_progress) if len(keys) >= INDEXED_KEYS_MIN else None
 
     def attach(self, keys: Collection[bytes]) -> None:
         """Add keys that the lease does not have yet."""
+        was_small = len(self.keys) < INDEXED_KEYS_MIN
         self.keys.update(keys)
         self.keys_bytes += sum(map(len, keys))
+        try:
+            if self.index is not None:
+                for key in keys:
+                    self.index.add(key)
+            elif was_small and len(self.keys) >= INDEXED_KEYS_MIN:
+                self.index = SortedKeys(self.sorted_keys())
+        except RowDamaged:  # the write has begun, and must not fail. Whoever needs all keys meets the damage again
+            self.index = None
 
-    def detach(self, keys: Collection[bytes]) -> None:
-        """Remove keys that the lease has."""
+    def detach(self, keys: Sequence[bytes]) -> None:
+        """Remove keys that the lease has. They must be sorted."""
         self.keys.difference_update(keys)
         self.keys_bytes -= sum(map(len, keys))
+        if self.index is not None:
+            self.index.remove_all(keys)
+
+    def sorted_keys(self) -> Iterator[bytes]:
+        """Iterate over the keys in the order of their original names, or raise RowDamaged. The caller verifies them."""
+        if self.index is not None:
+            return iter(self.index)
+        check_keys(self.keys)  # a damaged one would be sorted to the wrong place
+        return iter(sorted(self.keys))
 
     def hash(self, lease_id: int) -> int:
         """Return the contribution of this lease, whose ID is `lease_id`, to the state hash."""

@@ -81,7 +81,7 @@ def _check_what_puts_need(state: State, steps: Iterable[list[Any]], rows: Transa
             if (value is None or lease is None) and not rows.get(key):
                 raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
-                state.check_lease(lease, 0)
+                state.check_lease(lease)
 
 
 def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
@@ -90,13 +90,14 @@ def _is_plainly_within_limits(state: State, steps: list[list[Any]]) -> bool:
     That is true of most transactions, whose dry run would take as long as their execution.
     """
     changed_keys = 0
+    keys_bytes_max = len(steps) * KEY_BYTES_MAX
     for op in steps:
         if op[0] == "del":
             changed_keys += state.count(*span(op[1:]))
         elif op[0] == "put" and op[2] is not None:
             changed_keys += 1
             lease = op[3]
-            if lease and not transaction.has_room(state.leases[lease], len(steps), state.log_version):
+            if lease and not transaction.has_room(state.leases[lease], len(steps), keys_bytes_max, state.log_version):
                 return False
         else:
             return False
@@ -173,14 +174,19 @@ class DryRun:
             self._check_leases()
 
     def _check_leases(self) -> None:
-        """Raise InvalidCommand if a lease would have too many keys after the transaction."""
+        """Raise InvalidCommand if the keys of a lease would exceed a limit after the transaction."""
         rows = self._state.rows
-        deleted_keys = self._existing_keys(self._deleted)
-        growth = Counter(self._put_leases.values())
-        growth.subtract(rows[key].lease for key in chain(self._put_leases, deleted_keys) if key in rows)
-        for lease, keys in growth.items():
-            if lease and keys > 0:
-                self._state.check_lease(lease, keys)
+        added_count = Counter[int]()  # by lease ID
+        added_bytes = Counter[int]()
+        for key, lease in self._put_leases.items():
+            added_count[lease] += 1
+            added_bytes[lease] += len(key)
+        for key in chain(self._put_leases, self._existing_keys(self._deleted)):
+            if row := rows.get(key):
+                added_count[row.lease] -= 1
+                added_bytes[row.lease] -= len(key)
+        for lease in filter(None, self._put_leases.values()):
+            self._state.check_lease(lease, added_count[lease], added_bytes[lease])
 
     def _keys_in(self, first: bytes, end: bytes | None) -> Iterator[bytes]:
         """Iterate over the keys in [first, end) as they are after the operations so far."""

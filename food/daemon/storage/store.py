@@ -450,7 +450,7 @@ class Store:
                 self._db.begin()
                 self._write(save)
                 commit_started_s = time.monotonic()
-                with self._db.committing():
+                with self._db.committing(self._db.uncheckpointed_bytes - started.uncheckpointed_bytes):
                     self._db.execute("COMMIT")
         self._on_durable(started, time.monotonic() - commit_started_s)
 

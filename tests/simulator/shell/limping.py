@@ -88,7 +88,7 @@ class LimpingNode(Node):
 
     def _repeat_last_message(self):
         is_timely = self.sync_ms <= TOLERABLE_SYNC_MS_MAX
-        match self.keepalive.take_due(self.running, self.sim.now, self.paused_until_ms, after_timely_sync=is_timely):
+        match self.keepalive.take_due(self.running, self.sim.now, self.paused_until_ms, is_excused=is_timely):
             case Heartbeat() as heartbeat:
                 for name in self.sim.names:
                     if name != self.name:

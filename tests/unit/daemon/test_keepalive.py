@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from food.core.raft.messages import Ack, Epoch, Heartbeat, Position
-from food.core.state.machine import State
 from food.daemon.keepalive import COVERED_MS_MAX, REPEAT_MS, WINDOW_MS, Keepalive
 
 EPOCH, NEWER = Epoch(1, "a"), Epoch(2, "b")
@@ -17,8 +16,7 @@ HEARTBEAT, ACK = Heartbeat(EPOCH, Position(EPOCH, 5), 5, 1), Ack(EPOCH, 5, 1)
 
 def replica(primary: Epoch | None = None, backup: Epoch | None = None, votes: bool = True) -> Any:
     primary_role, backup_role = (epoch and SimpleNamespace(epoch=epoch) for epoch in (primary, backup))
-    local = SimpleNamespace(state=State())
-    return SimpleNamespace(primary=primary_role, backup=backup_role, raft=SimpleNamespace(votes=votes), local=local)
+    return SimpleNamespace(primary=primary_role, backup=backup_role, raft=SimpleNamespace(votes=votes))
 
 
 @pytest.mark.parametrize(
@@ -53,22 +51,13 @@ def test_repetitions_cover_at_most_three_seconds_of_any_minute(step_ms: int) -> 
         assert count * max(REPEAT_MS, step_ms // 2) <= COVERED_MS_MAX
 
 
-def test_a_deletion_of_a_million_keys_adds_five_seconds_once() -> None:
-    keepalive, node = Keepalive(), replica(primary=EPOCH)
-    keepalive.last_sent = HEARTBEAT
-    node.local.state.last_deletion = 7, 1_000_000
-    for began_ms, covered_ms in ((0, COVERED_MS_MAX + 5_000), (2 * WINDOW_MS, COVERED_MS_MAX)):
-        due = [keepalive.take_due(node, began_ms, began_ms + ms) for ms in range(500, 20_000, 500)]
-        assert due.count(HEARTBEAT) == covered_ms // 500
-
-
-def test_repetitions_after_timely_syncs_neither_need_nor_use_up_that_allowance() -> None:
+def test_excused_repetitions_neither_need_nor_use_up_that_allowance() -> None:
     keepalive, node = Keepalive(), replica(primary=EPOCH)
     keepalive.last_sent = HEARTBEAT
     times_ms = iter(range(500, WINDOW_MS, 500))
 
-    def count_repetitions(after_timely_sync: bool) -> int:
-        due = (keepalive.take_due(node, 0, next(times_ms), after_timely_sync=after_timely_sync) for _ in range(20))
+    def count_repetitions(is_excused: bool) -> int:
+        due = (keepalive.take_due(node, 0, next(times_ms), is_excused=is_excused) for _ in range(20))
         return sum(message == HEARTBEAT for message in due)
 
     assert [*map(count_repetitions, (True, False, True))] == [20, COVERED_MS_MAX // 500, 20]
