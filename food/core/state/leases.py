@@ -98,7 +98,7 @@ class Lease:
     def sorted_keys(self) -> Iterator[bytes]:
         """Iterate over the keys in the order of their original names, or raise RowDamaged. The caller verifies them."""
         if self.index is not None:
-            return iter(self.index)
+            return self.index.between(b"", None)
         check_keys(self.keys)  # a damaged one would be sorted to the wrong place
         return iter(sorted(self.keys))
 
