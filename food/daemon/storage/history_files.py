@@ -229,6 +229,7 @@ class HistoryFiles:
                 elif descriptor < 0:
                     descriptor = self._open_to_sync(opened, self._files[-1].path, os.O_WRONLY | os.O_APPEND)
                 self._write(descriptor, data)
+                self._syncs.report(False)  # encoding many parts takes long
                 self._last_revision = max(self._last_revision, revision)
             self._ends_with_mark = unsaved.revision is not None
             if watermark:
