@@ -127,7 +127,7 @@ class Store:
 
     def contents(self):
         state = self.state
-        leases = [lease.keys for lease in state.leases.values()]
+        leases = [(lease.keys, [*lease.sorted_keys()]) for lease in state.leases.values()]
         sizes = state.bytes, state.leased_bytes
         return state.applied, state.metadata, state.pack_records(), [*state.keys], state.rows, leases, sizes
 
@@ -137,6 +137,7 @@ class Store:
 def test_a_result_is_right_or_nothing_happens(log_version, monkeypatch):
     for module in (transaction, transaction_estimates):
         monkeypatch.setattr(module, "CHANGED_KEYS_MAX", CHANGED_KEYS_MAX)
+    monkeypatch.setattr("food.core.state.leases.INDEXED_KEYS_MIN", 3)
     rng = Random(SEED)
     seen = Counter()
     for _ in range(size(300, 5_000, 30_000)):
