@@ -14,6 +14,7 @@ from __future__ import annotations
 
 GATHER_SYNCS_MAX = 2  # the whole wait, in the time of so many syncs
 SKIPPED_ROUNDS_MAX = 64
+FORGIVEN_ROUNDS = 21  # of the backoff, which three failures in a row reach
 
 
 class Gathering:
@@ -21,6 +22,7 @@ class Gathering:
 
     If the writers do not return in time, gathering only delays the writes that wait. Unrelated writes can also arrive
     in time by chance, in about every second round. So a failure must raise the backoff more than a success lowers it.
+    But on a busy machine, about every tenth round fails even with writers that do return, and those must skip nothing.
     """
 
     def __init__(self) -> None:
@@ -38,5 +40,5 @@ class Gathering:
         if have_all_returned:
             self._backoff_rounds = self._backoff_rounds * 3 // 4
             return
-        self._backoff_rounds = min(2 * self._backoff_rounds + 3, SKIPPED_ROUNDS_MAX)
-        self._rounds_to_skip = self._backoff_rounds
+        self._backoff_rounds = min(2 * self._backoff_rounds + 3, FORGIVEN_ROUNDS + SKIPPED_ROUNDS_MAX)
+        self._rounds_to_skip = max(0, self._backoff_rounds - FORGIVEN_ROUNDS)

@@ -397,7 +397,7 @@ def test_the_primary_gathers_until_the_answered_writer_has_returned():
     iteration.end_open_save(replica, primary.node, sim.now)
     primary.next_iteration()
     assert len(primary.in_flight.entries) == 2 and sim.values("n1")[-2:] == [b"second", b"third"]
-    assert replica._gathering.take_turn()
+    assert not replica._gathering._backoff_rounds
 
 
 def test_the_last_sync_of_a_gathering_begins_with_the_first_waiting_write():
@@ -417,7 +417,7 @@ def test_writes_that_arrive_before_the_replies_do_not_count_as_returning_writers
     primary.write(b"third")
     assert not primary.replica.accepts_input(sim.now)
     iteration.end_open_save(primary.replica, primary.node, sim.now)
-    assert not primary.replica._gathering.take_turn()
+    assert primary.replica._gathering._backoff_rounds
 
 
 def test_gathering_ends_when_the_save_before_it_would_have_closed():
@@ -440,7 +440,7 @@ def test_the_primary_does_not_gather(reason):
     elif reason == "unapplied":
         primary.local.commit_target = 4
     elif reason == "backoff":
-        replica._gathering.on_end(have_all_returned=False)
+        replica._gathering._rounds_to_skip = 1
     with patch.object(type(replica), "has_due_writes", reason == "bulk writes"):
         primary.end_save()
     assert replica.open_save is None
@@ -449,9 +449,16 @@ def test_the_primary_does_not_gather(reason):
 @pytest.mark.parametrize("outcomes", [[False], [True, False]])
 def test_gathering_becomes_rare_unless_it_mostly_succeeds_and_recovers_at_once(outcomes):
     gathering = Gathering()
-    for outcome in outcomes * 10:
+    for outcome in outcomes * 20:
         gathering.on_end(outcome)
     turns = [gathering.take_turn() for _ in range(SKIPPED_ROUNDS_MAX + 1)]
     assert turns.index(True) == SKIPPED_ROUNDS_MAX
     gathering.on_end(have_all_returned=True)
     assert gathering.take_turn()
+
+
+def test_occasional_failures_skip_no_gathering():
+    gathering = Gathering()
+    for outcome in ([False] * 2 + [True] * 8) * 20:
+        assert gathering.take_turn()
+        gathering.on_end(outcome)
