@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, SupportsIndex, TypeVar
 
 from food.aio.keys import Keys, now_s
-from food.aio.waiting import Flag
+from food.aio.waiting import Flag, result_of
 from food.client.arguments import as_key, as_lease_number, as_value
 from food.client.conditions import Checkable, Condition, Text, as_condition, at_revision
 from food.client.errors import BadRequest, Compacted, TooLarge, Unavailable
@@ -145,7 +145,7 @@ async def transact(food: Keys, change: Callable[[Transaction], Awaitable[T]], tu
         while True:
             tries += 1
             try:
-                result = await change(attempt)
+                result = await result_of("transact", "change", change(attempt))
                 attempt._is_over = True
                 following = await attempt._commit()
                 if following is None:

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from inspect import isawaitable
+from typing import Any, TypeVar
 
+from food.client.errors import BadRequest
+
+T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
 
 RENEWERS = 1  # tasks that renew a lease; whatever blocks one task blocks them all
@@ -29,6 +33,13 @@ class Flag(asyncio.Event):
 
 def call_if_blocking(_: Work) -> None:
     """Do nothing. The blocking client does this work at once, where the asyncio client cannot wait for it."""
+
+
+def result_of(op: str, name: str, returned: Awaitable[T]) -> Awaitable[T]:
+    """Return the pending result of the application's function `name`, which must be a coroutine function."""
+    if not isawaitable(returned):
+        raise BadRequest(f"{op}: {name} has returned {type(returned).__name__}, not a coroutine: write `async def`")
+    return returned
 
 
 def start(work: Work) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import index
+from types import CoroutineType
 from typing import Any, TypeGuard, TypeVar
 
 from food.client.discovery import zmq_address
@@ -21,14 +22,24 @@ from food.shared.wire.codec import short_repr
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 TTL_S_MIN, TTL_S_MAX = 1, 10**10
 BYTES = (bytes, bytearray, memoryview)
+# Advice only for types that can be read back: `str` of None or of an object would store useless text.
+CONVERSIONS: dict[type, str] = {
+    int: ": write str(…)",
+    float: ": write str(…)",
+    dict: ": write json.dumps(…)",
+    list: ": write json.dumps(…)",
+}
 
 Function = TypeVar("Function", bound=Callable[..., object])
+T = TypeVar("T")
 
 
 def invalid(op: str, name: str, expected: str, given: object) -> BadRequest:
     """Return the error for an argument that is not as `expected`. It never shows text, which may be a secret."""
     is_short_number = isinstance(given, float) or (isinstance(given, int) and given.bit_length() <= 128)
     shown = repr(given) if is_short_number else type(given).__name__
+    if type(given).__module__.startswith("food.aio."):  # the blocking client has classes of the same names
+        shown = f"aio.{shown}"
     return BadRequest(f"{op}: {name} must be {expected}, not {shown}")
 
 
@@ -37,7 +48,8 @@ def as_bytes(op: str, name: str, given: object) -> bytes:
     if isinstance(given, BYTES):
         return bytes(given)
     if not isinstance(given, str):
-        raise BadRequest(f"{op}: the {name} must be str or bytes, not {type(given).__name__}: write str(…)")
+        remedy = CONVERSIONS.get(type(given), "")
+        raise BadRequest(f"{op}: the {name} must be str or bytes, not {type(given).__name__}{remedy}")
     try:
         return given.encode()
     except UnicodeEncodeError:
@@ -92,6 +104,16 @@ def as_callable(op: str, name: str, given: Function) -> Function:
     if not callable(given):
         raise invalid(op, name, "a function", given)
     return given
+
+
+def as_plain_result(op: str, name: str, result: T) -> T:
+    """Return the result of the application's function `name`. Refuse a coroutine, whose code would never run."""
+    if isinstance(result, CoroutineType):
+        result.close()
+        raise BadRequest(
+            f"{op}: {name} has returned a coroutine, which is not awaited here: write `def`, not `async def`"
+        )
+    return result
 
 
 def as_int(op: str, name: str, given: object, least: int = 0) -> int:

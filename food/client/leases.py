@@ -353,7 +353,7 @@ class Lease:
 
 def as_lease(op: str, given: object) -> Lease:
     if not isinstance(given, Lease):
-        raise invalid(op, "lease", "the result of this kind of client's `lease` method", given)
+        raise invalid(op, "lease", "the result of `Client.lease`", given)
     return given
 
 
@@ -688,7 +688,8 @@ class Job:
         """
         if not self._while_lease_lasts(self._remove):
             error = LeaseLost(
-                f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
+                f"job {self.id} cannot be marked done: it is already done or given back, or its reservation was lost."
+                " Another worker may have it"
             )
             error.maybe_executed = self._maybe_done
             raise error

@@ -21,7 +21,7 @@ from food.client.keys import Keys, now_s
 from food.client.listing import Item, Row, span
 from food.client.retry import TXN_PARTS_MAX, Request
 from food.client.transaction import Delete, Get, Put, parse_txn_reply
-from food.client.waiting import Flag
+from food.client.waiting import Flag, result_of
 from food.conditions.refusals import Reason
 
 TRIES_MIN = 20  # before the client's timeout counts, because an outage may have used that up
@@ -146,7 +146,7 @@ def transact(food: Keys, change: Callable[[Transaction], T], turns: list[Flag]) 
         while True:
             tries += 1
             try:
-                result = change(attempt)
+                result = result_of("transact", "change", change(attempt))
                 attempt._is_over = True
                 following = attempt._commit()
                 if following is None:

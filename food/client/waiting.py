@@ -11,7 +11,11 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TypeVar
 
+from food.client.arguments import as_plain_result
+
+T = TypeVar("T")
 Work = Callable[[], None]
 
 # Threads that take turns at renewing a lease. The garbage collector can run a slow finalizer in any thread, but only in
@@ -51,6 +55,11 @@ class Flag:
 
 def call_if_blocking(work: Work) -> None:
     work()
+
+
+def result_of(op: str, name: str, returned: T) -> T:
+    """Return the result of the application's function `name`, which must not be a coroutine function."""
+    return as_plain_result(op, name, returned)
 
 
 def start(work: Work) -> None:

@@ -13,7 +13,7 @@ from copy import copy
 from types import MappingProxyType
 from typing import Generic, Self, TypeVar
 
-from food.client.arguments import as_callable, as_key, as_seconds
+from food.client.arguments import as_callable, as_key, as_plain_result, as_seconds
 from food.client.conditions import Text
 from food.client.errors import Compacted, FoodError, Unavailable, is_outage
 from food.client.keys import RECHECK_S, Keys, deadline_in, now_s
@@ -155,10 +155,11 @@ class Mirror(Generic[T]):
     not yet show a write that has just returned: use `wait` for that. It outlasts outages, compactions and restores.
     Any number of threads or tasks can share it.
 
-    As a context manager, it waits for the first state on entry, and calls `close` on exit.
+    As a context manager, it calls `read` on entry, which can raise that method's errors, and `close` on exit.
 
     Attributes:
-        last: The latest state, however old it is. Use it to carry on during an outage.
+        last: The latest state, however old it is. Use it to carry on during an outage, or while a value cannot be
+            decoded. It is empty until the first state has been read.
         revision: The revision of that state.
     """
 
@@ -226,7 +227,7 @@ class Mirror(Generic[T]):
         until_s = deadline_in(as_seconds("wait", "timeout_s", timeout_s))
         while not self._is_closed:
             updated = self._updated  # first, so that no update is missed
-            if self.is_current and is_ready(self.last):
+            if self.is_current and as_plain_result("wait", "is_ready", is_ready(self.last)):
                 return True
             if why := self._food._why_unusable():
                 raise FoodError(why)
@@ -302,11 +303,13 @@ class Mirror(Generic[T]):
             self._values.pop(name, None)
             return
         try:
-            self._values[name] = self._decode(value)
+            decoded = self._decode(value)
         except Exception as cause:
             text = f"mirror: decode has raised {type(cause).__name__} for the key {display_text(key)!r}"
             self._undecodable[name] = ValueError(f"{text}: correct or delete that key")
             self._undecodable[name].__cause__ = cause
+            return
+        self._values[name] = as_plain_result("mirror", "decode", decoded)
 
     def _wake_waiters(self) -> None:
         updated, self._updated = self._updated, Flag()

@@ -109,7 +109,7 @@ def test_the_example_of_a_test_passes(tmp_path: Path) -> None:
 
 
 TYPED = """
-import json
+import json, pathlib
 from typing import assert_type
 import food
 from food import Get, Item, Job, Mirror, Transaction, Txn, Watch, aio
@@ -123,6 +123,7 @@ def blocking(client: food.Client, job: Job, result: Txn) -> None:
     assert_type(result.found(0)[0], Item)
     assert_type(job.attempts, int)
     client.mirror("a/", json.loads).wait(lambda state: state["b"])
+    food.Client(key_file=pathlib.Path("food.key"))
     food.Clint  # type: ignore[attr-defined]
 
 async def count(tx: aio.Transaction) -> int:

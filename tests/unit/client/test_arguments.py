@@ -260,6 +260,36 @@ def test_constructor_refuses_wrong_types(kind):
                     kind(**{"endpoints": [ENDPOINT], parameter: value})
 
 
+def test_function_of_the_wrong_kind_is_refused(client, cluster):
+    """Otherwise a coroutine's code would never run, and the call would still succeed."""
+
+    async def coroutine_function(_):
+        pass
+
+    async def transact_plain_function():
+        async with aio.Client(cluster.endpoints) as other:
+            await other.transact(lambda tx: tx.put("k", "changed"))
+
+    client.put("k", "v")
+    with pytest.raises(BadRequest, match="change has returned a coroutine"):
+        client.transact(coroutine_function)
+    with pytest.raises(BadRequest, match="decode has returned a coroutine"), client.mirror("k", coroutine_function):
+        pass
+    with client.mirror("k", bytes) as mirror, pytest.raises(BadRequest, match="is_ready has returned a coroutine"):
+        mirror.wait(coroutine_function)
+    with pytest.raises(BadRequest, match="change has returned NoneType, not a coroutine"):
+        asyncio.run(transact_plain_function())
+    assert client.get("k").text == "v"
+
+
+def test_advice_fits_the_wrong_argument(client):
+    for value, ending in ((1, r"str\(…\)$"), ({}, r"json\.dumps\(…\)$"), (None, "not NoneType$")):
+        with pytest.raises(BadRequest, match=ending):
+            client.put("k", value)
+    with pytest.raises(BadRequest, match=r"the result of `Client\.lease`, not aio\.Lease"):
+        client.lock("k", aio.Lease(client, 60))
+
+
 def test_transaction_takes_generators(client):
     result = client.txn((absent(key) for key in "ab"), (Put(key, "v") for key in "ab"), iter([Get("a")]))
     assert result.answers == [1, 1]
