@@ -3,13 +3,14 @@
 Invariant: an attempt reads at one revision, and commits only if all that it has read is unchanged. It is repeated only
 if it is known to have written nothing.
 
-Two things keep a caller from starving. The callers of one client that have met a conflict take turns. And a failed
-commit returns the current values, so that a repetition needs one round trip, and beats callers that must still read.
+Three things keep a caller from starving. The callers of one client that have met a conflict take turns. If the one
+whose turn it is keeps failing, those that would write what it reads queue behind it. And a failed commit returns the
+current values, so that a repetition needs one round trip, and beats callers that must still read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any, SupportsIndex, TypeVar
 
@@ -17,12 +18,13 @@ from food.aio.keys import Keys, now_s
 from food.aio.waiting import Flag, result_of
 from food.client.arguments import as_key, as_lease_number, as_value
 from food.client.conditions import Checkable, Condition, Text, as_condition, at_revision
-from food.client.errors import BadRequest, Compacted, TooLarge, Unavailable
+from food.client.errors import BadRequest, Compacted, FoodError, TooLarge, Unavailable, is_outage
 from food.client.listing import Item, Row, span
 from food.client.retry import TXN_PARTS_MAX, Request
 from food.client.transaction import Delete, Get, Put, parse_txn_reply
 from food.conditions.refusals import Reason
 
+TRIES_UNTIL_PRIORITY = 3
 TRIES_MIN = 20  # before the client's timeout counts, because an outage may have used that up
 # A caller that keeps its turn for longer no longer holds up the others. Several tries must fit even on a slow cluster,
 # or all callers would compete again, and slow it down further.
@@ -102,6 +104,9 @@ class Transaction:
         if self._is_over:
             raise BadRequest(f"{op}: the transaction is over: use it only inside the function that `transact` calls")
 
+    def _has_read_any(self, keys: Iterable[bytes]) -> bool:
+        return any(key in self._read or any(first <= key < end for first, end in self._ranges) for key in keys)
+
     async def _commit(self) -> Transaction | None:
         """Commit, and return None. After a conflict, return the next attempt instead."""
         if not self._writes and not self._required:
@@ -137,9 +142,15 @@ class Transaction:
         return compares
 
 
-async def transact(food: Keys, change: Callable[[Transaction], Awaitable[T]], turns: list[Flag]) -> T:
+class Turn(Flag):
+    """A caller's place in the queue of those that have met a conflict. It is set once the caller may go on."""
+
+    starved: Transaction | None = None  # its last attempt, after TRIES_UNTIL_PRIORITY conflicts
+
+
+async def transact(food: Keys, change: Callable[[Transaction], Awaitable[T]], turns: list[Turn]) -> T:
     """Run `change` until it commits. `turns` is the client's queue of the callers that have met a conflict."""
-    attempt, turn = Transaction(food), Flag()
+    attempt, turn = Transaction(food), Turn()
     tries, started_s = 0, 0.0
     try:
         while True:
@@ -147,11 +158,15 @@ async def transact(food: Keys, change: Callable[[Transaction], Awaitable[T]], tu
             try:
                 result = await result_of("transact", "change", change(attempt))
                 attempt._is_over = True
-                following = await attempt._commit()
+                # A fast caller never meets a conflict with a slow one, so it would never join the queue by itself.
+                must_queue = tries == 1 and _would_starve_first(turns, attempt)
+                following = Transaction(food) if must_queue else await attempt._commit()
                 if following is None:
                     return result
             except Compacted:
                 following = Transaction(food)
+            if tries >= TRIES_UNTIL_PRIORITY:
+                turn.starved = attempt
             attempt = following
             if tries == 1:
                 if await _wait_for_turn(turns, turn):
@@ -162,11 +177,21 @@ async def transact(food: Keys, change: Callable[[Transaction], Awaitable[T]], tu
                     f"transact: each of {tries} tries within {food.timeout_s:.1f} s met a conflict, so nothing was"
                     " written: read fewer keys, or let all writers of these keys take a lock"
                 )
+    except FoodError as error:
+        if is_outage(error):  # otherwise the waiters would spend their timeouts one after another
+            for waiter in turns[:]:
+                _end_turn(turns, waiter)
+        raise
     finally:
         _end_turn(turns, turn)
 
 
-async def _wait_for_turn(turns: list[Flag], turn: Flag) -> bool:
+def _would_starve_first(turns: list[Turn], attempt: Transaction) -> bool:
+    """Return whether committing `attempt` would cause yet another conflict for the caller whose turn it is."""
+    return any(first.starved and first.starved._has_read_any(attempt._writes) for first in turns[:1])
+
+
+async def _wait_for_turn(turns: list[Turn], turn: Turn) -> bool:
     """Join the queue `turns`, wait until `turn` is its first, and return whether that took a wait."""
     turns.append(turn)
     while (first := turns[:1]) not in ([turn], []) and not await turn.wait(TURN_S):
@@ -175,7 +200,7 @@ async def _wait_for_turn(turns: list[Flag], turn: Flag) -> bool:
     return turn.is_set()
 
 
-def _end_turn(turns: list[Flag], turn: Flag) -> None:
+def _end_turn(turns: list[Turn], turn: Turn) -> None:
     with suppress(ValueError):  # it has never joined, or its turn was ended
         turns.remove(turn)
         for woken in (turn, *turns[:1]):

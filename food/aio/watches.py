@@ -1,6 +1,7 @@
 """Follow changes: as a stream of events (`Watch`), or as a local copy of the keys with a prefix (`Mirror`).
 
-Invariant: a mirror shows only whole revisions, and `read` and `wait` use only a state that a node has just confirmed.
+Invariant: a mirror shows only whole revisions, and `read` and `wait` use only a state that has all changes up to
+CONFIRMED_S ago.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from food.client.listing import Event, Watched
 from food.client.retry import WATCH_S
 from food.client.text import display_text
 
-CONFIRMED_S = 3 * WATCH_S  # a mirror is current this long after it sent a request that a node then answered
+CONFIRMED_S = 3 * WATCH_S  # a mirror is current this long after it asked for a revision that it has now reached
+GOAL_S = WATCH_S / 4  # the shortest time between two such requests
 MIRROR_RETRY_S = 0.2
 
 T = TypeVar("T")
@@ -30,8 +32,9 @@ T = TypeVar("T")
 class Watch:
     """An iterator over the changes to some keys. Create one with `Client.watch`.
 
-    One thread or task at a time may read from it. After `Unavailable`, reading again continues without a gap. As a
-    context manager, it begins on entry if it has not begun yet, and calls `close` on exit.
+    One thread or task at a time may read from it. After `Unavailable`, reading again continues without a gap, or raises
+    `Compacted` if the watch could not even begin. As a context manager, it begins on entry if it has not begun yet, and
+    calls `close` on exit.
     """
 
     def __init__(self, food: Keys, watched: Watched):
@@ -40,6 +43,7 @@ class Watch:
         self._events: deque[Event] = deque()
         self._error: FoodError | None = None  # from a step that nobody waited for; the next read raises it
         self._fetched: Flag | None = None  # while a fetch runs in the background; it is set when that ends
+        self._has_missed_begin = False
         self._is_closed = False
         call_if_blocking(self._begin_quietly)
 
@@ -86,7 +90,11 @@ class Watch:
             if why := self._food._why_unusable():  # in a forked child, no fetch would ever end
                 raise FoodError(why)
             if not fetched and timeout_s is None:
-                await self._fetch()
+                try:
+                    await self._fetch()
+                except Unavailable:
+                    if not self._is_closed:  # otherwise `close` has stopped the request
+                        raise
                 continue
             # The request outlives this call. Otherwise a timeout below the round-trip time would never get an event.
             await (fetched or self._start_fetch()).wait(max(0.0, min(until_s - now_s(), RECHECK_S)))
@@ -105,10 +113,20 @@ class Watch:
             raise copy(error)  # its traceback must not refer to it, or only the garbage collector could free both
 
     async def _begin(self) -> None:
-        if self._watched.after is None:
-            self._watched.checked_range()
-            begun = await self._food._start_watch()
-            self._watched = self._watched._replace(after=begun.revision, cluster=begun.cluster)
+        if self._watched.after is not None:
+            return
+        self._watched.checked_range()
+        if self._has_missed_begin:  # beginning now would silently skip the changes since
+            raise Compacted("the watch could not begin, so it would miss changes: start a new one", 0)
+        try:
+            begun = await self._food._start_watch(self._should_give_up)
+        except FoodError:
+            self._has_missed_begin = True
+            raise
+        self._watched = self._watched._replace(after=begun.revision, cluster=begun.cluster)
+
+    def _should_give_up(self) -> bool:
+        return self._is_closed
 
     async def _begin_quietly(self) -> None:
         try:
@@ -121,10 +139,10 @@ class Watch:
         await self._begin()
         first, stop = self._watched.checked_range()
         if not self._watched.cluster:  # fix it now, or reading again after Compacted could continue in another cluster
-            self._watched = self._watched._replace(cluster=await self._food._cluster_name())
+            self._watched = self._watched._replace(cluster=await self._food._cluster_name(self._should_give_up))
         after, cluster = self._watched.after, self._watched.cluster
         assert after is not None
-        changes = await self._food._changes(first, stop, after, cluster, give_up=lambda: self._is_closed)
+        changes = await self._food._changes(first, stop, after, cluster, give_up=self._should_give_up)
         self._events.extend(changes.events)  # first: an interruption may then repeat events, but cannot lose any
         self._watched = self._watched._replace(after=changes.revision)
 
@@ -173,7 +191,10 @@ class Mirror(Generic[T]):
         self._values: dict[str, T] = {}
         self._undecodable: dict[str, Exception] = {}  # while it has an entry, `_values` is incomplete and not shown
         self._error: Exception | None = None  # why the last update has failed
-        self._confirmed_at = -math.inf
+        # The store's revision at some time. A reply to a watch does not say whether more changes follow.
+        self._goal = 0
+        self._goal_asked_at = -math.inf
+        self._confirmed_at = -math.inf  # `last` has all changes that were made before this time
         self._updated = Flag()  # set and replaced after each update or failure
         self._follower: dict[str, object] = {}  # a token of the one task that updates; `setdefault` is atomic
         self._is_closed = False
@@ -191,7 +212,7 @@ class Mirror(Generic[T]):
 
     @property
     def is_current(self) -> bool:
-        """Whether a node has confirmed `last` within the past 3 s, and all values could be decoded."""
+        """Whether `last` is known to be at most 3 s behind the store, and all values could be decoded."""
         is_open = not self._is_closed and not self._food._why_unusable()
         return is_open and self._error is None and now_s() - self._confirmed_at < CONFIRMED_S
 
@@ -207,7 +228,7 @@ class Mirror(Generic[T]):
             if self._is_closed:
                 raise FoodError("the mirror is closed")
             if now_s() >= started_s + self._food.timeout_s:  # the default grows once a node has reported failover_s
-                why = self._error or f"no node has confirmed it within {self._food.timeout_s:.1f} s"
+                why = self._error or f"it has not caught up with the store within {self._food.timeout_s:.1f} s"
                 raise Unavailable(f"the mirror of {display_text(self._prefix)!r} is not current: {why}")
         return self.last
 
@@ -279,11 +300,14 @@ class Mirror(Generic[T]):
         asked_at = now_s()
         changed: dict[bytes, bytes | None]
         if position is None:
+            self._goal, self._goal_asked_at = 0, asked_at
             snapshot = await self._food.snapshot(self._prefix)
             revision, cluster = snapshot.revision, snapshot.cluster
             changed = {item.key: item.value for item in snapshot.items}
             self._values, self._undecodable = {}, {}
         else:
+            if position[0] >= self._goal and asked_at >= self._goal_asked_at + GOAL_S:
+                self._goal, self._goal_asked_at = await self._food.revision(), asked_at
             cluster, revision, events = await self._food.changes(self._prefix, after=position[0], cluster=position[1])
             changed = {event.key: event.value for event in events}
         for key, value in changed.items():
@@ -292,7 +316,8 @@ class Mirror(Generic[T]):
             if changed or position is None:
                 self.last = MappingProxyType(self._values.copy())
             self.revision = revision  # second, so that `last` is never older than a revision that was read before it
-            self._confirmed_at = asked_at
+            if revision >= self._goal:
+                self._confirmed_at = self._goal_asked_at
         self._error = next(iter(self._undecodable.values()), None)
         self._wake_waiters()
         return revision, cluster

@@ -533,44 +533,48 @@ def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None) ->
 class Locking:
     """The context manager that `Client.lock` returns. It acquires the lock on entry and releases it on exit."""
 
-    def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None, owns_lease: bool = False):
+    def __init__(self, food: Keys, key: Text, name: Text, lease: Lease | None, wait_s: float | None):
+        self._food = food
         self._key = as_key("lock", key)
         self._name = as_value("lock", self._key, name, "name")
-        self._lease = as_lease("lock", lease)
+        self._lease = None if lease is None else as_lease("lock", lease)
         self._wait_s = as_seconds("lock", "wait_s", wait_s)
-        self._owns_lease = owns_lease
         self._term: Term | None = None
 
     def __enter__(self) -> Term:
         term = None
+        # A new lease for each entry: if threads share this object, a waiter that gives up must not end the holder's.
+        lease = self._lease or Lease(self._food, None)
         try:
-            if self._owns_lease:
-                term = self._term = self._acquire_with_own_lease()
+            if self._lease:
+                term = self._term = acquire(self._key, self._name, lease, self._wait_s)
             else:
-                term = self._term = acquire(self._key, self._name, self._lease, self._wait_s)
+                term = self._term = self._acquire_with_own_lease(lease)
             return term
         except BaseException:  # no `__exit__` will follow
-            self._abandon(term)
+            self._abandon(lease, term)
             raise
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         term = self._term
+        if not term:
+            return
         try:
-            if self._owns_lease:
-                self._lease.__exit__(kind, error, traceback)  # this deletes the key, too
-            elif term and term.held and isinstance(error, INTERRUPTIONS):
+            if not self._lease:
+                term._lease.__exit__(kind, error, traceback)  # this deletes the key, too
+            elif term.held and isinstance(error, INTERRUPTIONS):
                 clean_up(term.end, error)
                 term.over()
-            elif term and term.held:
+            elif term.held:
                 with suppress(LeaseLost):
                     term.end()
         except BaseException:  # it may have struck before `end` could take over
-            self._abandon(term)
+            self._abandon(term._lease, term)
             raise
 
-    def _acquire_with_own_lease(self) -> Term:
+    def _acquire_with_own_lease(self, lease: Lease) -> Term:
         """Wait for the lock, also through outages and the loss of the lease."""
-        lease, until_s = self._lease, deadline_in(self._wait_s)
+        until_s = deadline_in(self._wait_s)
         while True:
             try:
                 lease.begin()
@@ -586,11 +590,11 @@ class Locking:
                 if not lease.number or not lease.food._outlast(error, lambda: now_s() >= until_s):
                     raise
 
-    def _abandon(self, term: Term | None) -> None:
-        if self._owns_lease:
-            self._lease._abandon()
+    def _abandon(self, lease: Lease, term: Term | None) -> None:
+        if not self._lease:
+            lease._abandon()
         elif term and term.held:
-            self._lease.free(term.key, term.token)
+            lease.free(term.key, term.token)
 
 
 class Patience:

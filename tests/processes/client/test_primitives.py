@@ -7,18 +7,20 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
+from unittest.mock import Mock
 
 import pytest
 from support import bank
 from support.daemons import client, promote_best
 from support.marks import only_long
 from support.paths import ROOT
-from support.virtual_time import running
+from support.virtual_time import running, until
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food import (
     BadRequest,
     Client,
+    Compacted,
     CompareFailed,
     Delete,
     FoodError,
@@ -31,6 +33,7 @@ from food import (
     Unavailable,
     aio,
 )
+from food.client.keys import now_s
 from food.testing import temporary_store
 
 PORT = 20_190
@@ -168,6 +171,43 @@ def test_a_caller_that_keeps_its_turn_does_not_block_the_others(food, monkeypatc
     assert tries == [0, 0, 1, 1, 0] and food.get("count").text == "2"
 
 
+@running
+async def test_a_fast_caller_does_not_starve_a_slow_one(store):
+    async def fast(tx):
+        tx.put(f"fast/{len(rivals)}", "")
+
+    async def slow(tx):
+        tx.put("total", str(len(await tx.range("fast/"))))
+        assert len(rivals) < 10, "it starves"
+        rivals.append(asyncio.create_task(food.transact(fast)))
+        await until(lambda: rivals[-1].done() or len(food._retry_turns) > 1)
+
+    rivals = []
+    async with aio.Client(store.endpoints, HANG_TIMEOUT_S, key_file=store.key_file) as food:
+        await food.transact(slow)
+        await asyncio.gather(*rivals)
+    assert int(store.get("total").text) == store.count("fast/") - 1 == len(rivals) - 1
+
+
+@running
+async def test_queued_callers_wait_for_an_outage_together(store, monkeypatch):
+    async def change(_):
+        tries.append(asyncio.current_task())
+        if tries.count(tries[-1]) == 1:
+            raise Compacted("this counts as a conflict", 0)
+        if len(tries) == 2:  # the first in the queue meets the outage
+            await until(lambda: len(food._retry_turns) == 3)
+        else:
+            await until(lambda: len(tries) == 6)
+        raise Unavailable("no primary")
+
+    tries = []
+    monkeypatch.setattr("food.aio.transact.TURN_S", HOUR_S)
+    async with aio.Client(store.endpoints, HANG_TIMEOUT_S, key_file=store.key_file) as food:
+        errors = await asyncio.gather(*(food.transact(change) for _ in range(3)), return_exceptions=True)
+    assert [*map(type, errors)] == [Unavailable] * 3
+
+
 @only_long
 def test_transfers_of_several_processes_through_a_failover(cluster):
     env = os.environ | {"FOOD_ENDPOINTS": ",".join(cluster.endpoints), "PYTHONPATH": str(ROOT)}
@@ -200,6 +240,26 @@ def test_a_watch_begins_at_the_call_and_loses_nothing_in_a_timeout(food):
     invalid = food.watch("k", exact=1)
     with pytest.raises(BadRequest):
         next(invalid)
+
+
+def test_a_watch_that_could_not_begin_does_not_begin_later(food, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(food, "_run", Mock(side_effect=Unavailable("no node answers")))
+        watch = food.watch("k")
+    food.put("k", "missed")
+    for error in (Unavailable, Compacted):
+        with pytest.raises(error):
+            watch.next(HANG_TIMEOUT_S)
+
+
+@running
+async def test_a_watch_is_stopped_while_it_begins_in_an_outage(store):
+    async with aio.Client([f"{store.endpoints[0]}.absent"], math.inf, key_file=store.key_file) as food:
+        for watch in (food.watch("k"), food.watch("k", after=1)):
+            waiting = asyncio.create_task(watch.next())
+            await asyncio.sleep(0)
+            await watch.close()
+            assert await waiting is None
 
 
 @pytest.mark.parametrize("is_reachable", [True, False])
@@ -255,10 +315,27 @@ def test_a_mirror_that_is_cut_off_says_so_and_reloads_after_a_compaction(food, s
         assert mirror.wait(lambda state: state == {"b": 2}, HANG_TIMEOUT_S)
 
 
+def test_a_mirror_is_not_current_while_it_catches_up(food, monkeypatch):
+    def decode(_):
+        if not was_current:  # an hour passes, with more changes than fit into one reply
+            for key in "bcd":
+                food.put(f"m/{key}", bytes(200_000))
+            monkeypatch.setattr("food.client.watches.now_s", lambda: now_s() + HOUR_S)
+        was_current.append(mirror.is_current)
+
+    was_current = []
+    with food.mirror("m/", decode) as mirror:
+        food.put("m/a", "")
+        eventually("it catches up", lambda: "d" in mirror.last and mirror.is_current)
+    assert was_current == [False] * 4
+
+
 # --- Expiring keys, locks and queues ---
 
 
-def test_a_key_expires_and_a_refused_one_leaves_no_lease(food):
+def test_a_key_expires_and_a_replaced_or_refused_one_leaves_no_lease(food):
+    with ThreadPoolExecutor(4) as threads:
+        assert all(threads.map(lambda _: food.put("kept", "u", ttl_s=HOUR_S) and food.get("kept"), range(12)))
     food.put("kept", "v", ttl_s=HOUR_S)
     with pytest.raises(CompareFailed):
         food.put("kept", "w", ttl_s=HOUR_S, only_if=0)
@@ -269,8 +346,9 @@ def test_a_key_expires_and_a_refused_one_leaves_no_lease(food):
 
 
 def test_a_lock_with_its_own_lease_leaves_nothing_behind(food):
-    with food.lock("lock", name="first") as term:
-        with pytest.raises(Taken, match="first"), food.lock("lock", wait_s=0):
+    lock = food.lock("lock", name="first", wait_s=0)
+    with lock as term:
+        with pytest.raises(Taken, match="first"), lock:  # as if another thread shared the object
             pass
         assert term.held and len(food.leases()) == 1
     assert not term.held and not food.leases() and not food.count()
