@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -64,17 +65,21 @@ def temporary_store() -> Iterator[TemporaryStore]:
     require_linux()
     argv = [sys.executable, "-P", "-c", SERVER, str(Path(__file__).resolve().parents[1]), str(os.getpid())]
     for _ in range(START_TRIES):
-        # In its own session, it outlives a signal to the tests' process group, and can clean up afterward.
-        server = subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
-        )
-        try:
-            if store := _connect(server):
-                with store:
-                    yield store
-                return
-        finally:
-            errors = _stop(server)
+        with tempfile.TemporaryFile() as log:  # a pipe that nobody reads would block the store once it is full
+            # In its own session, it outlives a signal to the tests' process group, and can clean up afterward.
+            server = subprocess.Popen(
+                argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, start_new_session=True
+            )
+            try:
+                if store := _connect(server):
+                    with store:
+                        yield store
+                    return
+            finally:
+                server.terminate()  # in a forked child, this does nothing, because the server is not its child
+                server.communicate(timeout=STOP_S)
+            log.seek(0)
+            errors = log.read().decode(errors="replace").strip()
     raise Unavailable(f"the temporary store could not be started: {errors}")
 
 
@@ -98,11 +103,3 @@ def _connect(server: subprocess.Popen[bytes]) -> TemporaryStore | None:
     with Client([socket], START_S, key_file=str(key_file)) as client:
         client.revision()
     return TemporaryStore(socket, str(key_file))
-
-
-def _stop(server: subprocess.Popen[bytes]) -> str:
-    """Stop the server, and return what it has written to its standard error."""
-    if server.poll() == 0:  # also in a forked child, which must leave the server and its pipes to the parent
-        return ""
-    server.terminate()
-    return server.communicate(timeout=STOP_S)[1].decode(errors="replace").strip()

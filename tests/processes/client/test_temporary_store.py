@@ -82,6 +82,6 @@ def test_a_temporary_directory_may_be_too_long_for_a_socket(place, monkeypatch):
 
 
 def test_a_store_that_cannot_start_says_why(monkeypatch):
-    monkeypatch.setattr(testing, "SERVER", "raise SystemExit('the disk is full')")
+    monkeypatch.setattr(testing, "SERVER", "raise SystemExit(' ' * 100_000 + 'the disk is full')")  # overfills a pipe
     with pytest.raises(Unavailable, match="the disk is full"), temporary_store():
         pass
