@@ -557,10 +557,9 @@ class Locking:
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        term = self._term
-        if not term:
-            return
         try:
+            if not (term := self._term):
+                return
             if not self._lease:
                 await term._lease.__aexit__(kind, error, traceback)  # this deletes the key, too
             elif term.held and isinstance(error, INTERRUPTIONS):
@@ -570,7 +569,9 @@ class Locking:
                 with suppress(LeaseLost):
                     await term.end()
         except BaseException:  # it may have struck before `end` could take over
-            self._abandon(term._lease, term)
+            # Once the lock is released, `_term` may be that of another thread or task that shares this object.
+            if own := locals().get("term", self._term):
+                self._abandon(own._lease, own)
             raise
 
     async def _acquire_with_own_lease(self, lease: Lease) -> Term:

@@ -556,10 +556,9 @@ class Locking:
             raise
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        term = self._term
-        if not term:
-            return
         try:
+            if not (term := self._term):
+                return
             if not self._lease:
                 term._lease.__exit__(kind, error, traceback)  # this deletes the key, too
             elif term.held and isinstance(error, INTERRUPTIONS):
@@ -569,7 +568,9 @@ class Locking:
                 with suppress(LeaseLost):
                     term.end()
         except BaseException:  # it may have struck before `end` could take over
-            self._abandon(term._lease, term)
+            # Once the lock is released, `_term` may be that of another thread or task that shares this object.
+            if own := locals().get("term", self._term):
+                self._abandon(own._lease, own)
             raise
 
     def _acquire_with_own_lease(self, lease: Lease) -> Term:
