@@ -25,6 +25,7 @@ from support.certificates import SHARED_ADDRESS, issue
 
 SILENCE_S_MAX = 30.0  # then a watch counts as silent
 PULSE_PAUSE_S = 2.0
+LATE_RENEWAL_S = 1.0  # a client looks for due renewals only twice a second
 MOVES = ("move", "move_back")
 
 
@@ -165,7 +166,8 @@ def _measure(plan: Plan, store: Food | Etcd, directory: Path) -> dict[str, Any]:
             others = [endpoints[other] for other in endpoints if other != node]
 
             crowd.ask("space_renewals", plan.ttl_s / 3)
-            time.sleep(plan.ttl_s / 3)  # until each has been renewed, so that none begins with less time than usual
+            # Wait until each has been renewed, so that none begins with less time than usual.
+            time.sleep(plan.ttl_s / 3 + LATE_RENEWAL_S)
             began = store.cause(event, node, leader)
             sample = {"event": event, "role": role, **_observe_watches(crowd, others[0], began, plan.observed_s)}
             sample["other_gap_s"] = max(writers.ask("longest_gap_s", endpoint, began) for endpoint in others)
