@@ -153,9 +153,14 @@ class DaemonProcess:
             self._unsent.append(_encode(message))
 
     def send_merged(self, message: ToDaemon) -> None:
-        """Queue a packet like `send`, but in place of an equal unsent one, so that repeats cannot fill the queue."""
-        with contextlib.suppress(ValueError):
-            self._unsent.remove(_encode(message))
+        """Queue a packet like `send`, but keep only the first and the last of equal unsent ones.
+
+        So repeats cannot fill the queue, and any packet between them still follows one and precedes one.
+        """
+        packet = _encode(message)
+        positions = [position for position, unsent in enumerate(self._unsent) if unsent == packet]
+        if len(positions) > 1:
+            del self._unsent[positions[-1]]
         self.send(message)
 
     @property

@@ -50,7 +50,7 @@ def test_node_list_arriving_at_the_daemons_death_keeps_the_exit_reason(tmp_path:
     assert (tmp_path / "reason").read_text() == "exit status 1"
 
 
-def test_activity_is_reported_once_to_a_daemon_that_has_yet_to_read_earlier_packets(tmp_path: Path) -> None:
+def test_activity_is_reported_in_order_to_a_daemon_that_has_yet_to_read_earlier_packets(tmp_path: Path) -> None:
     """Otherwise, an answer of the scheduler from before a ban would count as current."""
     guardian = new(tmp_path)
     own_end, daemon_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
@@ -60,6 +60,8 @@ def test_activity_is_reported_once_to_a_daemon_that_has_yet_to_read_earlier_pack
         while not guardian.daemon.has_unsent_packets:
             guardian.daemon.send({"failures": 1})
             guardian.daemon.flush()
+        guardian.report_activity(True)
+        guardian.daemon.send({"failures": 2})
         for is_watching in [True, False] * UNSENT_MAX + [True]:
             guardian.report_activity(is_watching)
         packets = []
@@ -67,7 +69,7 @@ def test_activity_is_reported_once_to_a_daemon_that_has_yet_to_read_earlier_pack
             while True:
                 packets.append(json.loads(daemon_end.recv(100)))
                 guardian.daemon.flush()
-    assert packets[-3:] == [{"failures": 1}, {"activity": False}, {"activity": True}]
+    assert packets[-5:] == [{"activity": True}, {"failures": 2}, *[{"activity": False}] * 2, {"activity": True}]
 
 
 def test_guardian_exits_if_its_run_directory_was_removed(tmp_path: Path) -> None:
