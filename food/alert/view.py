@@ -95,8 +95,7 @@ def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: flo
     promoted = [name for name in names if instances.instance(cib, resource, name) is instances.Instance.PROMOTED]
     nodes = {name: _node_view(cib, resource, fencing, name) for name in names}
     attributes = [cib.attributes(name) for name in names if nodes[name].is_online]
-    timelines = (one.get(f"{resource.id}-{timeline.ATTRIBUTE}", "") for one in attributes)
-    events = timeline.merge_events(event for text in timelines for event in timeline.parse_attribute(text))
+    events = timeline.merge_events(event for one in attributes for event in timeline.published_events(one, resource.id))
     return View(
         resource=resource.id,
         cluster=cib.option("cluster-name") or ", ".join(names),

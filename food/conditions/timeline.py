@@ -1,12 +1,13 @@
 """The rows of the timeline that `foodctl history` shows, and the words for their causes.
 
-Invariant: each promotion, each pause of writes from PAUSE_MS_MIN on, and each time on one disk leaves one row that says
-when, how long, and why. food/daemon/timeline writes the rows, and food/core/raft/promotions.py keeps them.
+Invariant: each promotion, each time on one disk, and each time from PAUSE_MS_MIN on in which writes wait or are refused
+leaves a row that says when, how long, and why. The cause is what a part of food knew, or else "unknown".
+food/daemon/timeline writes the rows, and food/core/raft/promotions.py keeps them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -15,13 +16,16 @@ FAILURE_LAG_S = 10  # Pacemaker may record a failure this long after the pause h
 UNKNOWN_MS = -1
 ONGOING_MS = -2  # in `alone_ms`: the writes still go to one disk
 AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
-ATTRIBUTE = "timeline"  # the primary's node attribute, after the resource's name and a hyphen
+ATTRIBUTE = "#{resource}-timeline"  # the primary's node attribute. crm_mon hides the names that begin with "#"
+VISIBLE_ATTRIBUTE = "{resource}-timeline"  # compat: 0.11, whose alert reads only this one
+DETAIL_CHARS_MAX = 200
 
 
 class EventKind(StrEnum):
     PROMOTION = "promotion"  # a node became primary, possibly alone
     ALONE = "alone"  # the primary stayed, and continued without its peer
     PAUSE = "pause"  # writes waited, and neither the primary nor the members changed
+    REFUSAL = "refusal"  # a primary ran, but refused some or all writes. Rows of the other kinds may overlap it
 
 
 class Cause(StrEnum):
@@ -31,6 +35,7 @@ class Cause(StrEnum):
     STANDBY = "standby"
     STOPPED = "stopped"
     REMOVED = "removed"
+    DRILL = "drill"
     MOVED = "moved"
     INTERIM_ENDED = "interim_ended"
     UNKNOWN = "unknown"
@@ -44,16 +49,21 @@ class Cause(StrEnum):
     STALLED = "stalled"
     NOT_PROMOTED = "not_promoted"
     ABANDONED = "abandoned"
+    RESTORE = "restore"
+    DISK_FULL = "disk_full"
+    QUOTA = "quota"
+    CERTIFICATE = "certificate"
 
 
-PLANNED = frozenset({Cause.REQUESTED, Cause.STANDBY, Cause.STOPPED, Cause.REMOVED})
-FAILURES = frozenset(Cause) - PLANNED - {Cause.MOVED, Cause.INTERIM_ENDED, Cause.UNKNOWN}
+PLANNED = frozenset({Cause.REQUESTED, Cause.STANDBY, Cause.STOPPED, Cause.REMOVED, Cause.DRILL})
+FAILURES = frozenset(Cause) - PLANNED - {Cause.MOVED, Cause.INTERIM_ENDED, Cause.UNKNOWN, Cause.RESTORE}
 
 WORDS: dict[str, str] = {
     Cause.REQUESTED: "an operator moved the primary away from {subject}",
     Cause.STANDBY: "{subject} went into standby or shut down",
     Cause.STOPPED: "food was stopped on {subject}",
     Cause.REMOVED: "an operator removed {subject} from the members",
+    Cause.DRILL: "a drill froze {subject} to test its fencing",
     Cause.MOVED: "Pacemaker demoted {subject}",
     Cause.INTERIM_ENDED: "the interim primary {subject} stepped down",
     Cause.UNKNOWN: "cause unknown",
@@ -67,6 +77,16 @@ WORDS: dict[str, str] = {
     Cause.STALLED: "the daemon or its disk stalled on {subject}",
     Cause.NOT_PROMOTED: "Pacemaker did not let {subject} serve",
     Cause.ABANDONED: "an operator declared {subject} lost",
+    Cause.RESTORE: "a restore was unfinished, so writes were refused",
+    Cause.DISK_FULL: "the disk of {subject} was full, so writes that needed space were refused",
+    Cause.QUOTA: "the store was at its quota, so writes that needed more space were refused",
+    Cause.CERTIFICATE: "the certificate of {subject} had expired, so etcd's clients could not connect to it with TLS",
+}
+# These follow the words above if the row has a detail.
+DETAIL_WORDS: dict[str, str] = {
+    Cause.REQUESTED: " (foodctl {detail})",
+    Cause.STOPPED: " (foodctl {detail})",
+    Cause.CRASHED: ": {detail}",
 }
 
 
@@ -87,7 +107,7 @@ class Event(NamedTuple):
     kind: str = EventKind.PROMOTION
     cause: str = Cause.UNKNOWN  # a `Cause`, or a word of a later release
     subject: str = ""  # the node that the cause speaks of, or several, separated by spaces
-    detail: str = ""  # a resource's name or a condition's code, for the causes whose words have one
+    detail: str = ""  # a resource's name, a condition's code, a command of foodctl, or an exit reason
     pause_ms: int = UNKNOWN_MS  # for how long no write could be acknowledged
     is_upper_bound: bool = False  # `node` did not see the pause begin, and counts from the last write that it knows
     alone_ms: int = 0  # for how long after the pause the writes went to one disk; 0 if they did not
@@ -148,7 +168,16 @@ def describe_cause(event: Event) -> str:
         return f"{event.former}: {event.why}"
     *others, last = event.subject.split() or [""]
     subject = f"{', '.join(others)} and {last}" if others else last
-    return WORDS.get(event.cause, "{subject}: {cause}").format(subject=subject, detail=event.detail, cause=event.cause)
+    words = WORDS.get(event.cause, "{subject}: {cause}")
+    if event.detail:
+        words += DETAIL_WORDS.get(event.cause, "")
+    return words.format(subject=subject, detail=event.detail, cause=event.cause)
+
+
+def as_detail(text: str) -> str:
+    """Shorten a text for a row's `detail`, and remove what the node attribute cannot hold."""
+    plain = "".join(char if " " <= char <= "~" else "?" for char in text[:DETAIL_CHARS_MAX])
+    return plain.replace(",", "").replace(";", ":")
 
 
 def describe_pause(event: Event) -> str:
@@ -171,9 +200,18 @@ def describe_duration(duration_ms: int) -> str:
 
 
 def format_attribute(events: Iterable[Event]) -> str:
-    """Return the value of the node attribute: the newest row of each kind, with commas between its fields."""
-    newest = {event.kind: event for event in events}
+    """Return the value of the node attribute: the newest row of each kind, with commas between its fields.
+
+    It has no refusals, because the nodes' conditions show those while they last.
+    """
+    newest = {event.kind: event for event in events if event.kind != EventKind.REFUSAL}
     return ";".join(",".join(map(str, event)) for event in merge_events(newest.values()))
+
+
+def published_events(attributes: Mapping[str, str], resource: str) -> list[Event]:
+    """Return the rows in one node's attributes, oldest first."""
+    texts = (attributes.get(name.format(resource=resource), "") for name in (ATTRIBUTE, VISIBLE_ATTRIBUTE))
+    return merge_events(event for text in texts for event in parse_attribute(text))
 
 
 def parse_attribute(text: str) -> list[Event]:

@@ -17,7 +17,7 @@ def expect_move(cluster, former, cause, detail=""):
     def is_recorded():
         rows = cluster.foodctl("--output", "json", "history", "--all", node=primary, code=0).json()
         last = [row for row in rows if row["kind"] == "promotion"][-1]
-        query = ["attrd_updater", "--query", "--name", f"{RESOURCE}-{ATTRIBUTE}", "--node", primary]
+        query = ["attrd_updater", "--query", "--name", ATTRIBUTE.format(resource=RESOURCE), "--node", primary]
         value = cluster.lab.run(primary, query, check=False).stdout.partition('value="')[2].rstrip('"\n')
         published = [(event.node, event.cause, event.detail) for event in parse_attribute(value)]
         return (last["node"], last["cause"], last["detail"]) == expected and expected in published

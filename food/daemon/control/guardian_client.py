@@ -11,12 +11,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from food.conditions.catalog import Code, Condition
-from food.conditions.timeline import ATTRIBUTE
+from food.conditions.timeline import ATTRIBUTE, VISIBLE_ATTRIBUTE
 from food.core.environment import Promotability
 from food.core.failover.promotion_score import DesiredScore
 from food.core.raft import quorum
 from food.core.raft.messages import MemberList
 from food.core.replica import Replica
+from food.core.state.commands import AUDIT_VERSION
 from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon.control.cluster_status import ClusterStatusPoller
 from food.daemon.control.guardian_pipe import GuardianPipe
@@ -233,13 +234,16 @@ class GuardianClient:
         agent action. The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
         sent without delay.
         """
-        current = {
+        local = self._replica.local
+        # compat: 0.11. The log version shows that no member runs that release any more.
+        timeline_name = ATTRIBUTE if local.state.log_version >= AUDIT_VERSION else VISIBLE_ATTRIBUTE
+        shown = {
             "state": self.summary.text,
             "problems": self.summary.codes,
             "health": self.summary.level.name.lower(),
             "keys": self.keys_text,
-            ATTRIBUTE: self.health.timeline.attribute,
         }
+        current = {**shown, timeline_name: self.health.timeline.attribute}
         is_quiet = now_ms - self.summary.changed_ms >= ATTRIBUTE_QUIET_MS
         is_outdated = current != self._attributes
         if is_outdated and self._outdated_since_ms is None:
@@ -247,7 +251,6 @@ class GuardianClient:
         elif is_quiet and not is_outdated:
             self._outdated_since_ms = None
         is_overdue = self._outdated_since_ms is not None and now_ms - self._outdated_since_ms >= ATTRIBUTE_DELAY_MS_MAX
-        local = self._replica.local
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
         exit_attributes = {f"{self._resource_name}-store": store_text(local, "ended")} if one_of_two else {}
@@ -263,8 +266,7 @@ class GuardianClient:
             self._attributes, self._outdated_since_ms = current, None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(local, "external" if self._external else "")
-            texts: dict[str, str | None] = {"store": store, **current}  # first, because a failover needs it
-            texts[ATTRIBUTE] = current[ATTRIBUTE] or None
+            texts: dict[str, str | None] = {"store": store, **shown}  # first, because a failover needs it
             if one_of_two:
                 texts["ended"] = None
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.
@@ -272,6 +274,8 @@ class GuardianClient:
                 "changed" if any(condition.code is Code.SECRET_CHANGED for condition in self._conditions) else None
             )
             attributes = {f"{self._resource_name}-{name}": value for name, value in texts.items()}
+            for name in (ATTRIBUTE, VISIBLE_ATTRIBUTE):
+                attributes[name.format(resource=self._resource_name)] = current.get(name) or None
             self._pipe.request(attributes=attributes, will=exit_attributes)
 
     def _report_deposed(self, now_ms: int, action_pending: bool) -> None:

@@ -25,8 +25,11 @@ ESSENTIAL_SUFFIXES = ("-store", "-ended")
 
 
 def attribute_prefixes(*names: str) -> tuple[str, ...]:
-    """Return the name prefixes of the node attributes that food owns, for the given resource names."""
-    return tuple(f"{name}-" for name in names if name)
+    """Return the name prefixes of the node attributes that food owns, for the given resource names.
+
+    crm_mon does not show the attributes whose names begin with "#".
+    """
+    return tuple(f"{mark}{name}-" for name in names if name for mark in ("", "#"))
 
 
 class AttributeController(Controller):
