@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import subprocess
 import syslog
-from contextlib import suppress
 
 from food.shared.files.memory_file import open_memory_file
+from food.shared.host.sessions import kill_session
 
 TIMEOUT_S = 60.0
 OUTPUT_BYTES_MAX = 500  # of the mailer's, in the log
@@ -22,9 +20,9 @@ def send(command: str, recipient: str, subject: str, text: str) -> str:
     """
     argv = ["sh", "-c", command, "food-alert", subject, recipient]
     # A pipe would make this wait for a process that the mailer leaves behind. A file would need disk space.
-    with open_memory_file() as output:
-        with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=output, stderr=output, process_group=0) as process:
-            failure = _wait(process, f"{text}\n".encode())
+    with open_memory_file(f"{text}\n".encode()) as given, open_memory_file() as output:
+        given.seek(0)
+        failure = _wait(subprocess.Popen(argv, stdin=given, stdout=output, stderr=output, start_new_session=True))
         if failure:
             output.seek(0)
             printed = output.read(OUTPUT_BYTES_MAX).decode(errors="replace")
@@ -32,13 +30,11 @@ def send(command: str, recipient: str, subject: str, text: str) -> str:
     return failure
 
 
-def _wait(process: subprocess.Popen[bytes], text: bytes) -> str:
+def _wait(process: subprocess.Popen[bytes]) -> str:
     try:
-        process.communicate(text, TIMEOUT_S)
+        process.wait(TIMEOUT_S)
     except subprocess.TimeoutExpired:
-        # The mail will be repeated, so a child that still delivers it would send a duplicate.
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+        kill_session(process)  # the mail will be repeated, so a child that still delivers it would send a duplicate
         return f"did not finish within {TIMEOUT_S:g} s"
     if process.returncode == COMMAND_NOT_FOUND:
         return "is not installed"

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from food.client.errors import OutcomeUnknown
 from food.foodctl.interface import defer_signals
+from food.shared.host.sessions import kill_session
 
 UPLOAD_PROGRAM = "/etc/food/{}.backup-upload"  # by the clone's name
 UPLOAD_S_MAX = 4 * 3_600  # food-backup@.service allows six hours for the whole backup
@@ -110,31 +111,10 @@ def _run(program: Path, backup: Path) -> int | None:
     deadline_s = time.monotonic() + UPLOAD_S_MAX
     # No signal to foodctl's process group reaches the program's session. A handler must not raise an exception here:
     # Popen could lose the program's process ID, or keep a lock that its next wait needs.
-    with (
-        defer_signals(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as stops,
-        subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, start_new_session=True) as process,
-    ):
+    with defer_signals(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as stops:
+        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, start_new_session=True)
         while (status := process.poll()) is None and not stops and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
         if stops or status is None:
-            _kill_session(process.pid)
+            kill_session(process)
         return status
-
-
-def _kill_session(session: int) -> None:
-    """Kill all processes of a session. One process group is not enough: commands such as `timeout` create their own."""
-    with suppress(ProcessLookupError):
-        os.killpg(session, signal.SIGKILL)  # this works even if /proc shows another PID namespace
-    killed: set[int] = set()
-    while found := set(_session_members(session)) - killed:  # a member may fork just before it is killed
-        for pid in found:
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
-        killed |= found
-
-
-def _session_members(session: int) -> Iterator[int]:
-    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
-        with suppress(ProcessLookupError, PermissionError):
-            if os.getsid(pid) == session:
-                yield pid

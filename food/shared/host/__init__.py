@@ -1,1 +1,1 @@
-"""What this machine allows: its memory, its firewall and its hardening."""
+"""What this machine allows: its memory, its processes, its firewall and its hardening."""

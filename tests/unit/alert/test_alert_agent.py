@@ -1,6 +1,7 @@
 """Tests the script that starts `food alert`, with fakes of the programs that it runs."""
 
 import os
+import signal
 import subprocess
 import time
 
@@ -10,6 +11,7 @@ from support.paths import ROOT
 from food.alert import mailer
 from food.install import files
 from food.pacemaker import mail_alert
+from food.shared.host import sessions
 
 AGENT = ROOT / "deploy/alert-agent"
 FAKES = {
@@ -75,6 +77,30 @@ def test_a_mailer_that_has_timed_out_delivers_nothing_later(tmp_path, monkeypatc
     assert "did not finish" in mailer.send("(/bin/sleep 0.4; touch sent) & wait", "ops", "subject", "text")
     time.sleep(0.6)
     assert not (tmp_path / "sent").exists()
+
+
+def test_a_hung_mailer_that_this_user_may_not_kill_counts_as_failed(monkeypatch):
+    """That is so after `sudo`."""
+    started = []
+
+    class RecordedPopen(subprocess.Popen):
+        def __init__(self, *args, **options):
+            super().__init__(*args, **options)
+            started.append(self)
+
+    def refuse(*_):
+        raise PermissionError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(subprocess, "Popen", RecordedPopen)
+        patch.setattr(os, "killpg", refuse)
+        patch.setattr(os, "kill", refuse)
+        patch.setattr(mailer, "TIMEOUT_S", 0.05)
+        patch.setattr(sessions, "EXIT_S_MAX", 0.05)
+        patch.setattr(mailer.syslog, "syslog", lambda *_: None)
+        failure = mailer.send("exec /bin/sleep 600", "ops", "subject", "text")
+    started[0].terminate()
+    assert started[0].wait() == -signal.SIGTERM and "did not finish" in failure
 
 
 def test_each_change_of_health_is_mailed_if_food_is_too_old_or_broken(tmp_path):

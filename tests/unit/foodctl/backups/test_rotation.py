@@ -196,7 +196,7 @@ def test_an_upload_that_hangs_is_killed_although_proc_does_not_show_it(series, m
     """/proc can belong to another PID namespace."""
     install_uploader(f"exec sleep {HOUR_S}")
     monkeypatch.setattr(upload, "UPLOAD_S_MAX", 0.1)
-    monkeypatch.setattr(upload, "_session_members", lambda session: [])
+    monkeypatch.setattr("food.shared.host.sessions._session_members", lambda session: [])
     assert series.run()[0] == 4
 
 
