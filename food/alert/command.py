@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 
 from food.alert import compose, mailer
 from food.alert.compose import Message
+from food.alert.facts import PRIMARY
 from food.alert.record import SharedRecord
 from food.alert.view import View, build_view
 from food.alert.watch import Mail, Record, Watch, seen_row
@@ -19,7 +20,8 @@ from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory
 from food.shared.errors import Unavailable
 
 USAGE = """usage: food alert RESOURCE RECIPIENT SHELL_COMMAND
-SHELL_COMMAND gets the subject as $1, the recipient as $2, and the text on standard input."""
+SHELL_COMMAND gets the subject as $1, the recipient as $2, and the text on standard input.
+The watch follows changes of the alert's option food_mailer, and ends once RECIPIENT is no longer in the CIB."""
 EXIT_USAGE = 2
 CONTROLLER = b"pacemaker-contr\n"  # as /proc/PID/comm abbreviates it
 POLL_S = 1.0
@@ -58,7 +60,11 @@ class Alert:
     def __init__(self, resource: str, recipient: str, command: str) -> None:
         self._resource = resource
         self._recipient = recipient
-        self._command = command
+        self._given_mailer = command
+        self._mailer = command
+        self._recipients: set[str] | None = None  # of all alerts, at the last look
+        self._tested = ""  # the last request for a test mail that this process has seen
+        self._tested_primary = ""  # the primary that its test mail has named
         self._local = cli.run("crm_node", "--name").strip()
         self._shared = SharedRecord(resource, recipient, self._local)
         self._failure_name = mail_alert.attribute_name(resource, mail_alert.FAILURE_ATTRIBUTE, recipient)
@@ -92,11 +98,16 @@ class Alert:
         if not instances.has_dc(cib) or not instances.is_online(cib, self._local):  # the status is out of date
             return False
         view = self._read_view(cib, stored)
-        if view is None:
+        if view is None or not self._follow_configuration(cib):
             return True
         self._failure = cib.attributes(self._local).get(self._failure_name, "")
+        if view.primary and view.writer and self._send_test(mail_alert.requested_test(cib, self._resource), view):
+            return False
         now = time.monotonic()
         record = self._watch.update(view, stored, now)
+        if self._tested_primary:  # the test mail has named the first primary
+            record = self._watch.update(view, {PRIMARY: self._tested_primary} | record, now)
+            record["test"] = self._tested  # compat: 0.11, whose alert and foodctl read it
         if not self._may_send(now) or self._awaits_other_mailer(now):
             return False
         if self._shared.read() != stored:  # the former sender has recorded a mail, and has withdrawn since
@@ -109,6 +120,27 @@ class Alert:
         if self._failure and not self._has_tried:  # otherwise the condition would outlast the repair
             self._shared.withdraw()  # a mailer that hangs must not hold up the other nodes
             self._send(compose.about_repair(view, self._local))
+        return True
+
+    def _follow_configuration(self, cib: Cib) -> bool:
+        """Take the mailer from the CIB, and return whether the recipient still gets mails."""
+        self._mailer = mail_alert.configured_mailer(cib, self._resource, self._recipient) or self._given_mailer
+        recipients = mail_alert.recipients(cib)
+        if self._recipients is not None and recipients - self._recipients:
+            mail_alert.run_here()  # Pacemaker would start their watches only at the next event
+        self._recipients = recipients
+        return self._recipient in recipients
+
+    def _send_test(self, request: str, view: View) -> bool:
+        """Run this node's mailer once for each request, whichever node is the sender. Return whether it has run now."""
+        if request in ("", self._tested):
+            return False
+        self._tested = request
+        if self._local in self._shared.test_results(request):
+            return False
+        if self._send(compose.about_test(view, self._local)):
+            self._tested_primary = view.primary
+        self._shared.report_test(request, self._failure)
         return True
 
     def _read_view(self, cib: Cib, stored: Record | None) -> View | None:
@@ -148,7 +180,7 @@ class Alert:
 
     def _send(self, message: Message) -> bool:
         """Run the mailer, tell the other nodes whether it works, and return whether it has accepted the mail."""
-        failure = mailer.send(self._command, self._recipient, *message)
+        failure = mailer.send(self._mailer, self._recipient, *message)
         self._has_tried = True
         if failure:
             self._claim_at = self._send_at = time.monotonic() + RETRY_S
@@ -157,4 +189,5 @@ class Alert:
             with contextlib.suppress(Unavailable):  # a mail that was sent must still be recorded
                 action = f"--update={failure}" if failure else "--delete"
                 cli.run("attrd_updater", f"--name={self._failure_name}", f"--node={self._local}", action)
+        self._failure = failure
         return not failure

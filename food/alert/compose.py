@@ -1,8 +1,8 @@
 """Word the mails. This module does no I/O.
 
-A subject names the cluster, the severity, what has happened, and its effect on writes. The text adds the time, the
-cause and the pause from the timeline, each node's state, and what to do next. Both are ASCII, because Pacemaker runs
-the mailer with LC_ALL=C.
+A subject names the cluster, the severity, what has happened, and what that costs the clients. It never promises that
+they are served. The text adds the time, the cause and the pause from the timeline, and each node's food-state, which
+has the conditions' own texts and remedies. Both are ASCII, because Pacemaker runs the mailer with LC_ALL=C.
 """
 
 from __future__ import annotations
@@ -12,18 +12,30 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from food.alert.facts import DEGRADED, DOWN, OPEN, OUTAGE, PRIMARY, Fact, event_behind, problem_headline
+from food.alert.facts import (
+    DEGRADED,
+    DOWN,
+    OPEN,
+    OUTAGE,
+    PRIMARY,
+    SEVERITY,
+    Fact,
+    event_behind,
+    problem_headline,
+    problem_key,
+)
 from food.alert.view import View
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind, Trait
 from food.conditions.timeline import ONGOING_MS, Event, describe_cause, describe_duration, describe_pause
 from food.shared.cluster.resource_name import DEFAULT_RESOURCE
+from food.shared.health import Writes
 
 LINE_CHARS_MAX = 72
 SUBJECT_CHARS_MAX = 200
+CAUSE_CHARS_MAX = 100  # in a subject
 LABEL_CHARS = 10
 CRITICAL, WARNING, RESOLVED, INFO = "CRITICAL", "WARNING", "RESOLVED", "INFO"
-ONE_DISK = "writes go to one disk only"
 STOPPED = "writes have stopped"
 
 
@@ -45,104 +57,126 @@ class Due(NamedTuple):
     view: View  # the last one that showed it
 
 
-def about_test(view: View) -> Message:
+def about_test(view: View, node: str) -> Message:
     fields = [("Time", _format_time(view.now_s))]
-    advice = Advice("Nothing. `foodctl setup --mail` has asked for this mail. Faults and new primaries will follow.")
-    return _message(view, INFO, ["test mail", f"{view.primary} is primary"], fields, advice)
+    advice = Advice("Nothing. `foodctl setup --mail` has asked each node for this mail, to test its mailer.")
+    return _message(view, INFO, [f"test mail from {node}", f"{view.primary} is primary"], fields, advice)
 
 
 def about_repair(view: View, node: str) -> Message:
     fields = [("Time", _format_time(view.now_s))]
     advice = Advice("If no other node could send mail either, see what you have missed:", "history")
-    return _message(view, RESOLVED, [f"{node} can send mail again"], fields, advice)
+    return _message(view, INFO, [f"{node} can send mail again"], fields, advice)
 
 
-def about_primary(view: View, due: Sequence[Due], former: str, event: Event | None) -> Message:
-    """Tell of a new primary, of the end of an outage, or of both. `event` is the timeline's row for that, if any."""
-    headlines = [one.fact.headline for one in due]
+def about_primary(view: View, due: Sequence[Due], former: str, event: Event | None, left: Sequence[Fact]) -> Message:
+    """Tell of a new primary, of the end of an outage, or of both.
+
+    `event` is the timeline's row for that, if any. `left` are the problems that have been mailed, and go on.
+    """
+    headlines = [_headline(one, view) for one in due]
     fields = _event_fields(event) if event else [("Time", _format_time(due[0].noticed_s))]
     if former and any(one.fact.key == PRIMARY for one in due):
         fields.append(("Before", f"{former} was primary"))
     if event:
-        headlines[-1] += f" after a pause of {describe_pause(event)} ({describe_cause(event)})"
-    if (event and event.is_failure) or _effect(view) in (STOPPED, ONE_DISK):
-        headlines.append(_effect(view))
-    if not view.writer:
-        return _message(view, CRITICAL, headlines, fields, _advice(view, []))
+        headlines[-1] += f" after a pause of {describe_pause(event)} ({_brief_cause(event)})"
+    headlines += _effects(view)
+    if view.is_critical:
+        return _message(view, CRITICAL, headlines + _still(left), fields, _advice(view))
     if any(one.fact.key == OUTAGE for one in due):
-        return _message(view, RESOLVED, headlines, fields, Advice("Check what is left to repair:", "status"))
-    if event and event.is_failure:
-        return _message(view, WARNING, headlines, fields, Advice("Check that all members are back in sync:", "status"))
-    return _message(view, INFO, headlines, fields, Advice("Nothing, if you expected this. Otherwise:", "history"))
+        return _message(view, RESOLVED, headlines + _still(left), fields, _advice(view))
+    return _message(view, WARNING if event and event.is_failure else INFO, headlines, fields, _advice(view))
 
 
-def about_problems(view: View, due: Sequence[Due], resolved: Sequence[str]) -> Message:
-    """Tell of new faults and problems, and of the problems that have ended, which `resolved` has the keys of."""
+def about_problems(
+    view: View, due: Sequence[Due], resolved: Sequence[str], replaced: Sequence[str], left: Sequence[Fact]
+) -> Message:
+    """Tell of new faults and problems, or of the end of the problems with the keys `resolved`.
+
+    The problems with the keys `replaced` have given way to the new ones. `left` have been mailed, and go on.
+    """
     facts = [one.fact for one in due]
     has_node_fault = any(fact.is_node_fault for fact in facts)
-    # The outage is stated as the effect, and the fault of a node says more than the timeline's row about it.
-    headlines = [fact.headline for fact in facts if fact.key != OUTAGE and not (fact.event and has_node_fault)]
-    headlines += map(_resolved_headline, resolved)
+    noticed_s = min((one.noticed_s for one in due), default=view.now_s)
+    event = event_behind(view, facts, noticed_s) if view.writer else None
+
+    # The fault of a node says more than the timeline's row about it, and any problem more than the severity.
+    told = [one for one in due if one.fact.key not in (OUTAGE, SEVERITY) and not (one.fact.event and has_node_fault)]
+    headlines = [_headline(one, view) for one in told] + [*map(_resolved_headline, resolved)]
+    if event and has_node_fault:
+        headlines.append(f"cause: {_brief_cause(event)}")
     if not view.writer:
-        headlines.insert(0, STOPPED)
+        headlines.insert(0, _outage_headline(view))
     elif any(fact.key == OUTAGE for fact in facts):
         headlines.insert(0, "writes had stopped")
-    else:
-        headlines.append(_effect(view))
+    if not headlines or resolved:
+        headlines = (headlines or [_headline(due[0], view)]) + _still(left)
+    if view.writer:
+        headlines += _effects(view)
 
-    noticed_s = min((one.noticed_s for one in due), default=view.now_s)
-    if due and (event := event_behind(view, facts, noticed_s)) and view.writer:
-        fields = _event_fields(event)
-    else:
-        fields = [("Time", _format_time(noticed_s))]
+    fields = _event_fields(event) if event else [("Time", _format_time(noticed_s))]
     fields += _failure_fields(view, facts)
     if DEGRADED in resolved and (event := view.last_time_alone()):
         since = f"{describe_duration(event.alone_ms)}, from {_format_time(event.resumed_ms / 1000)}"
         fields.append(("One disk", f"for {since} ({describe_cause(event)})"))
-    if keys := [fact.key for fact in facts if fact.value == OPEN] + [*resolved]:
-        fields += [("Code", key.replace("@", " on ")) for key in keys if key != DEGRADED]
+    keys = [fact.key for fact in facts if fact.value == OPEN] + [*resolved]
+    fields += [("Code", key.replace("@", " on ")) for key in keys if key != DEGRADED]
+    fields += [("Before", problem_headline(key)) for key in replaced]
 
-    severity = WARNING if due else RESOLVED
-    if not view.writer or (due and any(node.health == "critical" for node in view.nodes.values())):
-        severity = CRITICAL
-    return _message(view, severity, headlines, fields, _advice(view, facts), [*_describe_ended_problems(view, due)])
+    severity = CRITICAL if view.is_critical else WARNING if due else RESOLVED
+    return _message(view, severity, headlines, fields, _advice(view), [*_describe_ended_problems(view, due)])
+
+
+def _headline(due: Due, view: View) -> str:
+    """Return a fact's headline. The fact may have ended while its mail waited."""
+    return due.fact.headline if due.view is view else f"earlier: {due.fact.headline}"
 
 
 def _resolved_headline(key: str) -> str:
     return "all members are back" if key == DEGRADED else f"'{problem_headline(key)}' is over"
 
 
-def _effect(view: View) -> str:
-    """Return the worst thing that the cluster's state means for writes."""
+def _still(problems: Sequence[Fact]) -> list[str]:
+    return [f"still: {fact.headline}" for fact in problems]
+
+
+def _brief_cause(event: Event) -> str:
+    """Return the cause as one clause of a subject."""
+    return textwrap.shorten(describe_cause(event).replace("; ", ", "), CAUSE_CHARS_MAX, placeholder=" ...")
+
+
+def _outage_headline(view: View) -> str:
+    """Return that writes have stopped, and why, if a primary says so."""
+    reasons = [
+        problem_headline(problem_key(code, name))
+        for name, node in view.nodes.items()
+        for code in node.codes
+        if node.writes == Writes.STOPPED and Code.parse(code).has(Trait.STOPS_WRITES)
+    ]
+    return f"{STOPPED} ({', '.join(reasons)})" if reasons else STOPPED
+
+
+def _effects(view: View) -> list[str]:
+    """Return what the nodes' conditions cost the clients, or else what they could."""
     if not view.writer:
-        return STOPPED
+        return [STOPPED]
+    reporters: dict[str, list[str]] = {}
+    for name, node in view.nodes.items():
+        for effect in filter(None, (Code.parse(code).value.effect for code in node.codes)):
+            reporters.setdefault(effect, []).append(name)
+    if reporters:
+        return [effect.format(nodes=" and ".join(nodes)) for effect, nodes in reporters.items()]
     codes = view.nodes[view.writer].known_codes
-    if Code.GROWTH_REFUSED in codes:
-        return Code.GROWTH_REFUSED.value.message
-    if Code.ALONE in codes:
-        return ONE_DISK
     blockers = (code for code in codes if code.value.kind is Kind.FAILOVER or code.has(Trait.WITNESS_OUTAGE))
     if any(not code.has(Trait.ADVISORY | Trait.ALLOWS_TAKEOVER | Trait.BRIEF) for code in blockers):
-        return "writes continue, but a failover would not work"
-    return "writes continue"
+        return ["a failover would not work"]
+    return []
 
 
-def _advice(view: View, facts: Sequence[Fact]) -> Advice:
-    if not view.writer:
-        return Advice("Find the cause and its remedy, as root on a node that is up:", "doctor")
-    if lost := [fact.node for fact in facts if fact.is_node_fault and fact.node not in view.online]:
-        return Advice(f"See that {lost[0]} boots and starts the cluster. food then rejoins by itself:", "status")
-    if failed := [fact.node for fact in facts if fact.is_node_fault]:
-        if view.nodes[failed[0]].health == "ok":
-            return Advice(f"food runs on {failed[0]} again. To find the cause, save the logs there:", "collect")
-        return Advice("Pacemaker restarts food by itself. Check that it has:", "status")
-    if suspects := [fact.event.subject for fact in facts if fact.event]:
-        return Advice(f"Check the disk, load and network of {suspects[0]}. See whether this repeats:", "history")
-    if facts:
-        return Advice("See the remedy, as root on a node:", "doctor")
-    if all(node.health == "ok" for node in view.nodes.values()):
-        return Advice("Nothing.")
-    return Advice("See what is left to repair:", "status")
+def _advice(view: View) -> Advice:
+    if view.writer and all(node.health == "ok" for node in view.nodes.values() if node.health):
+        return Advice("No node reports a problem now. To see what has happened:", "history")
+    return Advice("Follow the remedies in the nodes' states below. For more, run this as root on a node:", "doctor")
 
 
 def _event_fields(event: Event) -> list[tuple[str, str]]:
@@ -192,13 +226,9 @@ def _message(
     advice: Advice,
     earlier: Sequence[str] = (),
 ) -> Message:
-    subject = f"{view.resource}: [{view.cluster}] {severity}: {'; '.join(dict.fromkeys(headlines))}"
-    fields = [
-        ("Cluster", view.cluster),
-        *fields,
-        ("Now", _effect(view) + f" ({view.writer} serves)" * bool(view.writer)),
-    ]
-    lines = [_wrap(f"{label}:".ljust(LABEL_CHARS), value) for label, value in fields]
+    drill = "".join(f"drill of {name}: " for name, node in view.nodes.items() if node.is_drilled)
+    subject = f"{view.resource}: [{view.cluster}] {severity}: {drill}{'; '.join(dict.fromkeys(headlines))}"
+    lines = [_wrap(f"{label}:".ljust(LABEL_CHARS), value) for label, value in [("Cluster", view.cluster), *fields]]
     lines += ["", _wrap("Next:".ljust(LABEL_CHARS), advice.text)]
     if advice.command:
         program = "foodctl" if view.resource == DEFAULT_RESOURCE else f"foodctl --id {view.resource}"

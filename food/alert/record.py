@@ -24,6 +24,7 @@ class SharedRecord:
         self._record_name = attribute_name(resource, "mailed", recipient)  # VERSION KEY=VALUE,KEY=VALUE
         self._claim_name = attribute_name(resource, "mailer", recipient)  # a number, while the node offers to send
         self._sending_name = attribute_name(resource, "mailing", recipient)  # set while the node's mailer runs
+        self._tested_name = attribute_name(resource, "mail-tested", recipient)  # REQUEST, then the mailer's failure
         self._local = local
         self._copies: dict[str, str] = {}  # by node, as last read or written
         self._version = 0
@@ -80,6 +81,14 @@ class SharedRecord:
 
     def other_sending_nodes(self) -> list[str]:
         return [node for node in _query(self._sending_name) if node != self._local]
+
+    def test_results(self, request: str) -> dict[str, str]:
+        """Return, for each node that has tried to send this test mail, how its mailer has failed, or ""."""
+        results = {node: value.partition(" ") for node, value in _query(self._tested_name).items()}
+        return {node: failure for node, (tested, _, failure) in results.items() if tested == request}
+
+    def report_test(self, request: str, failure: str) -> None:
+        _change(self._tested_name, self._local, f"--update={request} {failure}".strip())
 
 
 def _split(copy: str) -> tuple[int, str]:

@@ -6,25 +6,17 @@ from dataclasses import dataclass
 
 from food.conditions import timeline
 from food.conditions.catalog import Code
-from food.conditions.entry import Kind
+from food.conditions.entry import SHOWS_ABSENCE, Severity, Trait
 from food.conditions.timeline import Event
 from food.pacemaker import instances
 from food.pacemaker.cib import Cib, Resource
+from food.pacemaker.facts.drill_result import unread_drill
 from food.pacemaker.fencing_history import FencingHistory, completed_at
-from food.pacemaker.mail_alert import TEST_ATTRIBUTE
 from food.pacemaker.tools import Fields
+from food.shared.health import Writes
 
 RECENT_S = 300  # an older row of the timeline explains nothing that happens now, unless it is new to the alert
-# A node that Pacemaker has promoted accepts no writes with one of these.
-NOT_SERVING = {
-    Code.IMPORT_UNFINISHED,
-    Code.NO_PRIMARY,
-    Code.PROMOTION_LOST,
-    Code.ROLE_LENT,
-    *(code for code in Code if code.value.kind is Kind.WRITES),
-}
-# With any other code, a primary is critical because writes wait.
-CRITICAL_BUT_SERVING = {Code.CERTIFICATE_EXPIRED, Code.DISK_DAMAGED, Code.GROWTH_REFUSED}
+DRILL_S_MAX = 600  # a drill that began earlier explains nothing, although its result is not stored yet
 
 
 @dataclass(frozen=True)
@@ -34,6 +26,8 @@ class NodeView:
     health: str = ""  # food-health; empty if food does not run there
     codes: tuple[str, ...] = ()  # food-problems
     state: str = ""  # food-state
+    writes: str = ""  # food-writes
+    is_drilled: bool = False
     failure_id: str = ""  # identifies food's latest failure on the node
     failure_reason: str = ""
     fenced_s: int = 0  # when its latest successful fencing ended, in Unix time by this node's clock
@@ -43,12 +37,8 @@ class NodeView:
         return {*map(Code.parse, self.codes)}
 
     @property
-    def would_serve(self) -> bool:
-        """Whether the node accepts writes, provided that it is the primary."""
-        codes = self.known_codes
-        if not self.health or codes & NOT_SERVING:
-            return False
-        return self.health != "critical" or bool(codes & CRITICAL_BUT_SERVING)
+    def is_out_of_service(self) -> bool:
+        return not self.health or any(code.has(SHOWS_ABSENCE) for code in self.known_codes)
 
 
 @dataclass(frozen=True)
@@ -57,9 +47,8 @@ class View:
     cluster: str
     now_s: float  # in Unix time
     primary: str  # the node that Pacemaker has promoted, or ""
-    nodes: dict[str, NodeView]
+    nodes: dict[str, NodeView]  # those that run food, or have run it
     events: list[Event]  # the timeline's newest row of each kind, oldest first
-    test: str  # identifies the request for a test mail, if there is one
     seen_row: tuple[int, ...]  # the key of the newest row when the last watch ended; empty before that
 
     @property
@@ -69,8 +58,14 @@ class View:
     @property
     def writer(self) -> str:
         """The node that accepts writes, or "". After a takeover, Pacemaker has not promoted that node yet."""
-        interim = [name for name, node in self.nodes.items() if Code.INTERIM_PRIMARY in node.known_codes]
-        return next((name for name in (*interim, self.primary) if name and self.nodes[name].would_serve), "")
+        accepting = [name for name, node in self.nodes.items() if node.writes == Writes.ACCEPTED]
+        # A promoted node that has been superseded may not have said so yet.
+        return min(accepting, key=lambda name: name == self.primary, default="")
+
+    @property
+    def is_critical(self) -> bool:
+        """Whether `foodctl check` would say so."""
+        return not self.writer or any(node.health == "critical" for node in self.nodes.values())
 
     def is_since(self, event: Event, unix_s: float) -> bool:
         """Return whether a row is dated `unix_s` or later, or has appeared since the last watch.
@@ -91,9 +86,9 @@ class View:
 
 
 def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: float, seen_row: tuple[int, ...]) -> View:
-    names = sorted({*cib.names.values()} - cib.remote_nodes())
+    names = sorted(name for name in cib.names.values() if resource.score_attribute in cib.attributes(name))
     promoted = [name for name in names if instances.instance(cib, resource, name) is instances.Instance.PROMOTED]
-    nodes = {name: _node_view(cib, resource, fencing, name) for name in names}
+    nodes = {name: _node_view(cib, resource, fencing, name, now_s) for name in names}
     attributes = [cib.attributes(name) for name in names if nodes[name].is_online]
     events = timeline.merge_events(event for one in attributes for event in timeline.published_events(one, resource.id))
     return View(
@@ -103,15 +98,20 @@ def build_view(cib: Cib, resource: Resource, fencing: FencingHistory, now_s: flo
         primary=promoted[0] if len(promoted) == 1 else "",
         nodes=nodes,
         events=timeline.merge_events({event.kind: event for event in events}.values()),
-        test=max((one.get(f"{resource.id}-{TEST_ATTRIBUTE}", "") for one in attributes), default=""),
         seen_row=seen_row,
     )
 
 
-def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str) -> NodeView:
+def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str, now_s: float) -> NodeView:
     is_online = instances.is_online(cib, node)
     attributes = cib.attributes(node) if is_online else {}
-    problems = attributes.get(f"{resource.id}-problems", "")
+    health = attributes.get(f"{resource.id}-health", "")
+    reported = attributes if health else {}  # a dead daemon's other attributes remain
+    codes = tuple(code for code in reported.get(f"{resource.id}-problems", "").split() if code != "none")
+    writes = reported.get(f"{resource.id}-writes", "")
+    if health and not writes:  # compat: 0.11
+        writes = _infer_writes(health, codes, instances.instance(cib, resource, node))
+    drilled_s = unread_drill(cib, node)
     failures = [(time, name) for name, time in attributes.items() if name.startswith(f"last-failure-{resource.id}#")]
     failed_at, failed_operation = max(failures, default=("", ""))
     reason = attributes.get(f"{resource.id}-last-failure", "")  # set once food runs again
@@ -121,13 +121,25 @@ def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str)
     return NodeView(
         is_online=is_online,
         is_lost=instances.is_lost(cib, node),
-        health=attributes.get(f"{resource.id}-health", ""),
-        codes=tuple(code for code in problems.split() if code != "none"),
-        state=attributes.get(f"{resource.id}-state", ""),
+        health=health,
+        codes=codes,
+        state=reported.get(f"{resource.id}-state", ""),
+        writes=writes,
+        is_drilled=drilled_s is not None and abs(now_s - drilled_s) <= DRILL_S_MAX,
         failure_id=failed_at,
         failure_reason=reason,
         fenced_s=int(max(fencings).timestamp()) if fencings else 0,
     )
+
+
+def _infer_writes(health: str, codes: tuple[str, ...], instance: instances.Instance) -> Writes:  # compat: 0.11
+    """Return what food-writes would be on a node that does not publish it."""
+    known = [*map(Code.parse, codes)]
+    if instance is not instances.Instance.PROMOTED and Code.INTERIM_PRIMARY not in known:
+        return Writes.ELSEWHERE
+    # A condition that is only a warning elsewhere makes a primary critical while it stops the writes.
+    is_stalled = health == "critical" and all(code.value.severity < Severity.CRITICAL for code in known)
+    return Writes.STOPPED if is_stalled or any(code.has(Trait.STOPS_WRITES) for code in known) else Writes.ACCEPTED
 
 
 def _has_succeeded(event: Fields) -> bool:

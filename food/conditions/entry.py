@@ -45,7 +45,7 @@ class Kind(StrEnum):
 
 
 class Trait(Flag):
-    """What a condition means for foodctl's commands. They test a trait, and keep no lists of codes.
+    """What a condition means for foodctl's commands and the mails. They test a trait, and keep no lists of codes.
 
     Without a trait, a condition makes `check` and the doctor warn, and `setup` and `restart` fail if a node gains
     it. An upgrade needs no trait to excuse a new code (food/foodctl/cluster/baseline.py). A failover blocker also keeps
@@ -86,9 +86,31 @@ class Trait(Flag):
     # The doctor finds the cause in the CIB. It ignores the nodes' report, which outlasts a remedy by some seconds.
     HAS_FINDING = auto()
 
+    # Without one of these, a condition is a problem of its node, and is mailed once it has lasted for some seconds.
+    ABSENCE = auto()  # it follows whenever a member stops, starts or is replaced as the primary, whatever the reason
+    PLANNED = auto()  # one of the manual's procedures causes it, so it is mailed only if it lasts for minutes
+    CLUSTER_WIDE = auto()  # it is one problem, whichever nodes report it
+    RELAYED = auto()  # it only points to other nodes, whose own conditions say more
+    STOPS_WRITES = auto()  # a node that reports it accepts no writes, even if Pacemaker has promoted it
+
 
 # These failover blockers concern a node that is lost, and not one that stops cleanly.
 HARMLESS_FOR_A_STOP = Trait.WITNESS_OUTAGE | Trait.ENDS_BY_DRILL | Trait.FENCING_FAULT | Trait.ADVISORY
+# These conditions say no more than that a member is out of service.
+SHOWS_ABSENCE = Trait.ABSENCE | Trait.BRIEF | Trait.AWAITS_PEERS
+# The traits that all conditions of a kind have.
+KIND_TRAITS = {
+    Kind.WRITES: Trait.STOPS_WRITES,
+    Kind.MEMBERS: Trait.CLUSTER_WIDE,
+    Kind.DIFFERS: Trait.CLUSTER_WIDE,
+    Kind.QUOTA: Trait.CLUSTER_WIDE,
+    Kind.LIMITS: Trait.CLUSTER_WIDE,
+    Kind.IMPORT: Trait.CLUSTER_WIDE,
+    Kind.RESTORE: Trait.CLUSTER_WIDE,
+    Kind.WITNESS: Trait.CLUSTER_WIDE,
+    Kind.RESOURCE: Trait.CLUSTER_WIDE,
+    Kind.FAILOVER: Trait.CLUSTER_WIDE,
+}
 
 
 class Entry:
@@ -96,9 +118,13 @@ class Entry:
 
     `message` and `remedy` are `str.format` templates. `doc` is Markdown for the manual, with links relative to
     deploy/handbook. `witnessed` replaces a remedy that warns of lost writes, if a witness prevents that loss.
+
+    The subject of a mail has the `headline`, if the code does not read well, and the `effect` on clients, in which
+    {nodes} are the nodes that report it. `part_of` is the code of a worse condition that this one leads to or
+    accompanies. On one node, the two are one problem.
     """
 
-    __slots__ = ("doc", "kind", "message", "remedy", "severity", "traits", "witnessed")
+    __slots__ = ("doc", "effect", "headline", "kind", "message", "part_of", "remedy", "severity", "traits", "witnessed")
 
     def __init__(
         self,
@@ -110,6 +136,9 @@ class Entry:
         witnessed: str = "",
         doc: str,
         traits: Trait = Trait.NONE,
+        headline: str = "",
+        effect: str = "",
+        part_of: str = "",
     ) -> None:
         self.kind = kind
         self.severity = severity
@@ -117,7 +146,10 @@ class Entry:
         self.remedy = remedy
         self.witnessed = witnessed
         self.doc = doc
-        self.traits = traits
+        self.traits = traits | KIND_TRAITS.get(kind, Trait.NONE)
+        self.headline = headline
+        self.effect = effect
+        self.part_of = part_of
 
     @property
     def template(self) -> str:

@@ -29,7 +29,7 @@ CIB_PATHS = (
     "/cib",
     "/cib/status//lrm_resource[@class='stonith']/lrm_rsc_op[@rc-code != 0][@rc-code != 7][@op-status != -1]",
     "/cib/status//nvpair[starts-with(@name, 'fail-count-')]",
-    "/cib/status//nvpair[contains(@name, '-mail-failure-')]",
+    "/cib/status//nvpair[contains(@name, '-mail-failure-') or contains(@name, '-mail-test')]",
 )
 CIB_FIELDS = ("admin_epoch", "epoch", "id", "rc-code", "value")  # each change of the configuration raises the epoch
 QUERY_CIB = ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(CIB_PATHS)]

@@ -22,7 +22,8 @@ def main() -> int:
     facts = queries.add_device_facts(queries.add_votes(scheduler.add_locations(facts)))
     mail_failures = [*mail_alert.failures(facts.cib, name)]
     print(json.dumps([(str(one.code), one.text) for one in (*fencing_health.conditions(facts), *mail_failures)]))
-    if mail_failures:  # this node's mailer may work, or may have been repaired
+    # This node's mailer may work, may have been repaired, or is to be tested.
+    if mail_failures or mail_alert.requested_test(facts.cib, name):
         mail_alert.run_here()
     node_needs.publish_inventory(facts.cib)
     return 0

@@ -149,6 +149,9 @@ class Cib:
         """Return a node's attributes. Transient values override permanent ones."""
         return self.permanent.get(node, {}) | self.transient.get(node, {})
 
+    def instance_attributes(self, element: Element) -> dict[str, str]:
+        return self._merge_nvpairs(element.findall("instance_attributes"))
+
     def remote_nodes(self) -> set[str]:
         """Return the names of remote and guest nodes.
 

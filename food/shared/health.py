@@ -11,15 +11,33 @@ on which that relies expires, and its absence counts as a problem.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from enum import StrEnum
 
 from food.conditions.catalog import Code, Condition
-from food.conditions.entry import Severity, Trait
+from food.conditions.entry import Kind, Severity, Trait
 from food.conditions.problems import Report
 from food.shared.wire.status import MemberStatus, NodeStatus, Usage
 
 NEARLY_FULL_PERCENT = 80
 NEW_ROLE_S = 10  # after a start or a move, a backup node has this long to ask Pacemaker's scheduler
 SILENT_STATES = (Code.PEER_NEVER_ANSWERED, Code.PEER_UNREACHABLE, Code.PEER_AWAY)
+
+
+class Writes(StrEnum):
+    """The values of the node attribute food-writes. Other nodes read them, so they must not change."""
+
+    ACCEPTED = "accepted"
+    STOPPED = "stopped"
+    ELSEWHERE = "left to the primary"
+
+
+def judge_writes(own: Iterable[Condition], *, is_primary: bool) -> Writes:
+    """Return whether a node that reports the conditions `own` accepts writes."""
+    if not is_primary:
+        return Writes.ELSEWHERE
+    if any(one.kind is Kind.WRITES or one.code.has(Trait.STOPS_WRITES) for one in own):
+        return Writes.STOPPED
+    return Writes.ACCEPTED
 
 
 def health_level(own: Iterable[Condition], conclusions: Iterable[Condition], *, is_primary: bool) -> Severity:

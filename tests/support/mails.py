@@ -3,10 +3,17 @@
 import re
 
 SUBJECT = re.compile(r"food: \[[^]]+\] (?:CRITICAL|WARNING|RESOLVED|INFO): (.+)")
-EFFECTS = ("writes continue", "writes go to one disk", "writes that need space")
+DETAILS = (
+    "cause: ",
+    "still: ",
+    "a failover would not",
+    "writes go to one disk",
+    "writes that need space",
+    "TLS clients",
+)
 
 
 def gist(subject):
-    """Return what a subject says has happened, without the cluster, the severity, the pause, and a lesser effect."""
+    """Return what a subject says has happened, without the cluster, the severity, the pause, and further details."""
     clauses = SUBJECT.fullmatch(subject)[1].split("; ")
-    return "; ".join(clause.partition(" after a pause")[0] for clause in clauses if not clause.startswith(EFFECTS))
+    return "; ".join(clause.partition(" after a pause")[0] for clause in clauses if not clause.startswith(DETAILS))

@@ -241,6 +241,7 @@ class GuardianClient:
             "state": self.summary.text,
             "problems": self.summary.codes,
             "health": self.summary.level.name.lower(),
+            "writes": self.summary.writes.value,
             "keys": self.keys_text,
         }
         current = {**shown, timeline_name: self.health.timeline.attribute}

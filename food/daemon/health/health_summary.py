@@ -1,4 +1,4 @@
-"""Derives the node attributes food-state, food-health and food-problems from a node's conditions and its status.
+"""Derives the attributes food-state, food-health, food-problems and food-writes from a node's conditions and status.
 
 Each write of an attribute aborts Pacemaker's transition. So the level changes only together with the text, and a
 conclusion from the status (food/shared/health.py) is added only once the trouble has lasted. A start, a move or a
@@ -17,7 +17,7 @@ from food.conditions.problems import Report, combine
 from food.core.replica import Replica
 from food.daemon.health.food_state import TEXT_CHARS_MAX, NodeHealth, format_food_state
 from food.daemon.health.status import health_status
-from food.shared.health import blocker_reports, draw_conclusions, health_level, member_reports
+from food.shared.health import Writes, blocker_reports, draw_conclusions, health_level, judge_writes, member_reports
 from food.shared.wire.roles import Role
 from food.shared.wire.status import NodeStatus
 
@@ -27,12 +27,13 @@ LASTING_MS = {Severity.WARNING: 10_000, Severity.CRITICAL: 30_000}
 
 
 class HealthSummary:
-    """The current values of food-state (`text`), food-health (`level`) and food-problems (`codes`)."""
+    """The current values of food-state (`text`), food-health (`level`), food-problems (`codes`) and food-writes."""
 
     def __init__(self, replica: Replica, health: NodeHealth, now_ms: int) -> None:
         self.text = ""
         self.level = Severity.OK
         self.codes = ""
+        self.writes = Writes.ELSEWHERE
         self.changed_ms = now_ms
         self._replica = replica
         self._health = health
@@ -50,15 +51,26 @@ class HealthSummary:
         status = health_status(self._replica, self._health, now_ms)
         conclusions = self._draw_conclusions(status, is_primary, now_ms)
         self._drawn_since_ms = {one.code: self._drawn_since_ms.get(one.code, now_ms) for one in conclusions}
-        shown = [one for one in conclusions if now_ms - self._drawn_since_ms[one.code] >= LASTING_MS[one.severity]]
+        shown = [one for one in conclusions if now_ms - self._drawn_since_ms[one.code] >= self._lasting_ms(one)]
         text = format_food_state(_combine(conditions, shown, status) if shown else conditions)
         level = health_level(conditions, shown, is_primary=is_primary)
         codes = _list_codes([*conditions, *shown], status)
-        if (text, level, codes) != (self.text, self.level, self.codes):
+        writes = judge_writes(conditions, is_primary=self._replica.primary is not None)
+        if (text, level, codes, writes) != (self.text, self.level, self.codes, self.writes):
             self.text = text
             self.level = level
             self.codes = codes
+            self.writes = writes
             self.changed_ms = now_ms
+
+    def _lasting_ms(self, conclusion: Condition) -> int:
+        """Return how long a conclusion must have held to be shown.
+
+        It does not wait if another stage of its problem is shown, or a node would look healthy just when its
+        certificate has expired.
+        """
+        is_shown = any(Code.parse(code).whole is conclusion.code.whole for code in self.codes.split())
+        return 0 if is_shown else LASTING_MS[conclusion.severity]
 
     def _draw_conclusions(self, status: NodeStatus, is_primary: bool, now_ms: int) -> list[Condition]:
         now_s = (now_ms + self._replica.primary_tracker.wall_clock_offset_ms) / 1000

@@ -179,8 +179,9 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, baseline: Baseline
     with mail.requesting_test(plan.facts, options.mail) as test:
         health = Readiness(food, baseline, plan.witness, plan.takeover_ms).wait(options.timeout or SETUP_S)
         if test:
-            mail.await_test(plan.facts, options.mail, test)
-            _show(options, [f"A test mail is on its way to {', '.join(options.mail)}. Check that it arrives."])
+            senders = ", ".join(mail.await_test(plan.facts, options.mail, test))
+            sent = f"Each of these nodes has sent a test mail to {', '.join(options.mail)}: {senders}."
+            _show(options, [f"{sent} Check that all arrive."])
     facts = gather.gather_facts(food.resource.id)
     findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)

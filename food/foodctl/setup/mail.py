@@ -1,4 +1,4 @@
-"""The option --mail: register the installed alert agent, and have it send a test mail."""
+"""The option --mail: register the installed alert agent, and have each node send a test mail."""
 
 from __future__ import annotations
 
@@ -10,22 +10,21 @@ from copy import deepcopy
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
-from food.alert.facts import TEST
 from food.alert.record import SharedRecord
 from food.client.errors import Refused, Unavailable
+from food.conditions.catalog import Code
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
-from food.pacemaker import cli, mail_alert
+from food.pacemaker import cli, instances, mail_alert
 from food.pacemaker.commands import join_commands
 from food.pacemaker.facts import queries
 from food.pacemaker.facts.model import Facts
+from food.pacemaker.mail_alert import MAILER_OPTION, RESOURCE_OPTION
 from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 
 ADDRESS_CHARS_MAX = 254
 TIMEOUT = "24h"  # an alert watches the cluster until nothing is left to mail (WATCH_S_MAX in food/alert/command.py)
-RESOURCE_OPTION, MAILER_OPTION = "food_resource", "food_mailer"  # deploy/alert-agent reads them
-TEST_S_MAX = 90.0  # longer than the mailer's timeout
-FAILING_S = 15.0  # this node's mailer has been tried again by then, even if it had failed before
+TEST_S_MAX = 150.0  # a node's mailer may have to time out twice: with an earlier mail, and with this one
 POLL_S = 0.5
 RUN_EVERY_S = 5.0
 
@@ -115,7 +114,7 @@ def _canonical(alert: Element) -> list[tuple[str, list[tuple[str, str]]]]:
 
 @contextmanager
 def requesting_test(facts: Facts, recipients: Sequence[str]) -> Iterator[str]:
-    """Ask the alert for a test mail, unless there is no recipient, and provide the value that identifies the request.
+    """Ask each node for a test mail, unless there is no recipient, and provide the value that identifies the request.
 
     Call this before a new cluster has a primary, so that one mail tells of both.
     """
@@ -132,19 +131,32 @@ def requesting_test(facts: Facts, recipients: Sequence[str]) -> Iterator[str]:
             cli.run(*attribute, "--delete")
 
 
-def await_test(facts: Facts, recipients: Sequence[str], test: str) -> None:
-    """Wait until a node's mailer has accepted the test mail for each recipient, or raise Unavailable."""
+def await_test(facts: Facts, recipients: Sequence[str], test: str) -> list[str]:
+    """Wait until each node that runs food has tried its mailer for each recipient, and return those nodes.
+
+    The mail about a lost node comes from another one, so this raises Unavailable unless all of the mailers work.
+    """
     name = facts.foods[0].resource.id
     records = [SharedRecord(name, recipient, facts.local) for recipient in recipients]
-    began = time.monotonic()
-    run_at = began
-    while any((record.read() or {}).get(TEST) != test for record in records):
+    cib = queries.read_cib()
+    # compat: 0.11 (its nodes lack food-writes, and send no test of their own. Afterward, food-health will do.)
+    running = {node for node, attributes in cib.transient.items() if attributes.get(f"{name}-writes")}
+    nodes = sorted({facts.local, *(node for node in running if instances.is_online(cib, node))})
+    end_at = time.monotonic() + TEST_S_MAX
+    run_at = 0.0
+    while True:
+        results = [record.test_results(test) for record in records]
+        silent = [node for node in nodes if any(node not in result for result in results)]
         now = time.monotonic()
-        failures = [*mail_alert.failures(queries.read_cib(), name)] if now >= began + FAILING_S else []
-        if now >= began + TEST_S_MAX or len(failures) == len(facts.nodes):
-            reason = "; ".join(map(str, failures)) or "run foodctl doctor on every node"
-            raise Unavailable(f"no node has sent the test mail: {reason}")
-        if now >= run_at:  # the node that writes the attributes may lack the agent, or may not have read the alert yet
+        if not silent or now >= end_at:
+            break
+        if facts.local in silent and now >= run_at:  # each other node's guardian does this when it sees the request
             mail_alert.run_here()
             run_at = now + RUN_EVERY_S
         time.sleep(POLL_S)
+    failures = {node: failure for result in results for node, failure in sorted(result.items()) if failure}
+    problems = [Code.MAILER_FAILS(node=node, reason=failure).text for node, failure in failures.items()]
+    problems += (f"{node} has not tried it within {TEST_S_MAX:g} s: run foodctl doctor there" for node in silent)
+    if problems:
+        raise Unavailable(f"not every node has sent the test mail: {'; '.join(problems)}")
+    return nodes

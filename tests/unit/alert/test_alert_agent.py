@@ -46,6 +46,7 @@ def test_each_recipient_gets_the_mails_of_the_agents_mailer(tmp_path):
     assert [run_agent(recipient) for recipient in ("", "a@example.com", "b c")] == [0, 0, 0]
     words = (tmp_path / "calls").read_text().splitlines()
     for _, resource, recipient, command in (words[:4], words[4:]):
+        assert command == mail_alert.DEFAULT_MAILER
         assert mailer.send(command, recipient, f"{resource}: $(subject)", "text") == ""
     assert (tmp_path / "mails").read_text() == "a@example.com|food: $(subject)|text\nb c|food: $(subject)|text\n"
 

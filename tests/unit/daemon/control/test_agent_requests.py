@@ -491,7 +491,8 @@ def test_attributes_are_written_once_the_role_is_stable(primary: Node) -> None:
     assert primary.orders("attributes") == []
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     state = {"food-state": "primary, epoch 1, 1 of 1 in sync", "food-store": "a, start 1", "food-secret": None}
-    state |= {"food-health": "ok", "food-problems": "none", "food-timeline": None, "#food-timeline": None}
+    state |= {"food-health": "ok", "food-problems": "none", "food-writes": "accepted"}
+    state |= {"food-timeline": None, "#food-timeline": None}
     assert primary.orders("attributes") == [state | {"food-keys": ""}]
     primary.wait_ms(5_000)
     assert len(primary.orders("attributes")) == 1
@@ -627,7 +628,7 @@ def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_on
     assert reply == [DONE]
     assert outside.scores() == [10] and outside.request("monitor")[0]["rc"] == 0
     outside.wait_ms(ATTRIBUTE_QUIET_MS + 100)
-    names = [f"other-{name}" for name in ("store", "state", "problems", "health", "keys", "secret")]
+    names = [f"other-{name}" for name in ("store", "state", "problems", "health", "writes", "keys", "secret")]
     assert list(outside.orders("attributes")[0]) == [*names, "#other-timeline", "other-timeline"]
 
 

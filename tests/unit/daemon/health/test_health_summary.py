@@ -20,6 +20,7 @@ from food.daemon.control import guardian_client
 from food.daemon.control.guardian_client import GuardianClient
 from food.daemon.health import health_summary
 from food.foodctl.health.evaluation import LEVEL_NAMES, evaluate_status
+from food.shared.health import Writes
 
 STEP_MS = 250
 RELAYED_MS = 750  # until a poll has brought a condition to the primary
@@ -51,6 +52,7 @@ class Node:
         if "food-state" in attributes:
             self.writes.append((attributes["food-state"], attributes["food-health"]))
             self.codes = attributes["food-problems"].split()
+            self.service = attributes["food-writes"]
 
     state = property(lambda self: self.writes[-1][0])
     level = property(lambda self: self.writes[-1][1])
@@ -111,6 +113,8 @@ def test_every_condition_has_the_level_that_the_check_gives_it(cluster, no_delay
         expected = condition.severity.name.lower() if node is cluster.primary else "warning"
         assert cluster.agreed_level() == node.level == cluster.primary.level == expected, code
         assert is_stated(condition, node.state) and str(code) in node.codes
+        own = Writes.STOPPED if code.has(Trait.STOPS_WRITES) else Writes.ACCEPTED
+        assert node.service == (own if node is cluster.primary else Writes.ELSEWHERE)
 
 
 def test_every_failover_blocker_is_shown_in_the_words_of_the_check(cluster, no_delay, monkeypatch):
@@ -178,12 +182,29 @@ def test_every_conclusion_is_written_within_a_minute(cluster, situation):
     assert all(literal in cluster.nodes[name].state for literal, *_ in string.Formatter().parse(code.value.message))
 
 
+def test_an_expiry_replaces_its_warning_at_once(cluster, monkeypatch):
+    monkeypatch.setitem(health_summary.LASTING_MS, Severity.WARNING, 0)
+    for days in (9, -1):
+        load_certificate(cluster.primary, -2, days)
+        cluster.run(WRITTEN_MS + 1_000)
+    assert [level for _, level in cluster.primary.writes] == ["ok", "warning", "critical"]
+
+
+def test_a_primary_without_a_majority_publishes_that_writes_have_stopped(cluster):
+    assert [node.service for node in cluster.nodes.values()] == [Writes.ACCEPTED, Writes.ELSEWHERE, Writes.ELSEWHERE]
+    for name in ("n2", "n3"):
+        cluster.sim.node(name).crash()
+    cluster.run(10_000)
+    assert cluster.primary.service == Writes.STOPPED and cluster.check().level == Severity.CRITICAL
+
+
 @only_long
 def test_a_lost_backup_node_of_three_is_named_once(cluster):
     cluster.sim.node("n3").crash()
     cluster.run(MINUTE_MS // 4)
     for text in cluster.primary.state, cluster.check().text:
         assert is_stated(Code.PEER_DOWN(node="n3"), text) and text.count("n3") == 1 and "losing n1 or n2 " in text
+        assert "network" not in text, "the primary cannot know that: the node may have been shut down"
 
 
 @only_long
