@@ -102,7 +102,8 @@ def about_problems(
 
     # The fault of a node says more than the timeline's row about it, and any problem more than the severity.
     told = [one for one in due if one.fact.key not in (OUTAGE, SEVERITY) and not (one.fact.event and has_node_fault)]
-    headlines = [_headline(one, view) for one in told] + [*map(_resolved_headline, resolved)]
+    headlines = [_headline(one, view) for one in told]
+    headlines += (_resolved_headline(key) for key in resolved if key != SEVERITY or len(resolved) == 1)
     if event and has_node_fault:
         headlines.append(f"cause: {_brief_cause(event)}")
     if not view.writer:
@@ -120,7 +121,7 @@ def about_problems(
         since = f"{describe_duration(event.alone_ms)}, from {_format_time(event.resumed_ms / 1000)}"
         fields.append(("One disk", f"for {since} ({describe_cause(event)})"))
     keys = [fact.key for fact in facts if fact.value == OPEN] + [*resolved]
-    fields += [("Code", key.replace("@", " on ")) for key in keys if key != DEGRADED]
+    fields += [("Code", key.replace("@", " on ")) for key in keys if key not in (DEGRADED, SEVERITY)]
     fields += [("Before", problem_headline(key)) for key in replaced]
 
     severity = CRITICAL if view.is_critical else WARNING if due else RESOLVED
@@ -129,10 +130,15 @@ def about_problems(
 
 def _headline(due: Due, view: View) -> str:
     """Return a fact's headline. The fact may have ended while its mail waited."""
-    return due.fact.headline if due.view is view else f"earlier: {due.fact.headline}"
+    fact = due.fact
+    is_past_tense = fact.event or fact.key.startswith("failed@")
+    is_still_lost = fact.is_node_fault and fact.node not in view.online  # it has been fenced since
+    return fact.headline if due.view is view or is_past_tense or is_still_lost else f"earlier: {fact.headline}"
 
 
 def _resolved_headline(key: str) -> str:
+    if key == SEVERITY:
+        return "the health is no longer critical"
     return "all members are back" if key == DEGRADED else f"'{problem_headline(key)}' is over"
 
 

@@ -109,6 +109,8 @@ class Cluster:
             assert self.is_told_critical or self.is_down or not self.is_critical, "a worsening was not mailed"
         if seconds >= SETTLED_S:
             assert self.problems() <= self.told and self.is_told_down == self.is_down and not self.watch
+            assert self.is_told_critical == self.is_critical
+            assert self.standing or not self.subjects or re.search("RESOLVED(?!.*still)", self.subjects[-1])
 
     def read(self, subject, text):
         self.subjects.append(subject)
@@ -124,7 +126,7 @@ class Cluster:
         if label == "RESOLVED" and not has_resumed:
             assert not keys & {key_of(*one) for one in self.standing}, "it is still reported"
             assert keys <= self.told and self.problems() <= self.told, "the cluster is worse than the operator knows"
-            assert keys or "all members are back" in news
+            assert keys or "all members are back" in news or self.is_told_critical
             assert "all members are back" not in news or not any(code.has(SHOWS_ABSENCE) for _, code in self.standing)
             self.told -= keys
         else:
@@ -157,7 +159,6 @@ def test_every_mail_is_true_and_new_whatever_conditions_come_and_go(seed):
             cluster.run(rng.choice([5, 15, 25, NOTICED_S, 90, SETTLED_S]))
     cluster.change([])
     cluster.run(SETTLED_S)
-    assert "RESOLVED" in cluster.subjects[-1] and "still" not in cluster.subjects[-1]
 
 
 @plain_cases(1)
