@@ -19,6 +19,7 @@ AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 ATTRIBUTE = "#{resource}-timeline"  # the primary's node attribute. crm_mon hides the names that begin with "#"
 VISIBLE_ATTRIBUTE = "{resource}-timeline"  # compat: 0.11, whose alert reads only this one
 DETAIL_CHARS_MAX = 200
+NOTICE_MS_MAX = 600_000  # the longest lifetime of a notice
 
 
 class EventKind(StrEnum):
@@ -53,6 +54,16 @@ class Cause(StrEnum):
     DISK_FULL = "disk_full"
     QUOTA = "quota"
     CERTIFICATE = "certificate"
+
+
+class Purpose(StrEnum):
+    """What foodctl announces in a notice. All but FREEZE are the command that moves the primary or stops a node."""
+
+    SWITCHOVER = "switchover"
+    RESTART = "restart"
+    REINIT = "reinit"
+    DRILL = "drill"
+    FREEZE = "freeze"  # the step of a drill that silences its node
 
 
 PLANNED = frozenset({Cause.REQUESTED, Cause.STANDBY, Cause.STOPPED, Cause.REMOVED, Cause.DRILL})

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
+from food.conditions import timeline
 from food.conditions.catalog import Code
 from food.foodctl.cluster.observer import Observer, end_probation, has_probation
 from food.foodctl.cluster.view import ClusterView
@@ -33,7 +34,7 @@ def do_switchover(options: argparse.Namespace) -> int:
         source = view.food.primary
         if target != source:
             left_s = min(wait_s, math.ceil(max(deadline - time.monotonic(), 1)))
-            move(client, view.facts, resource, Purpose.SWITCHOVER, source, target, left_s)
+            move(client, view.facts, resource, timeline.Purpose.SWITCHOVER, source, target, left_s)
     text = f"{source} is the primary already" if target == source else f"{target} is the primary, in place of {source}"
     print_result(options, text, {"primary": target, "former": source})
     return 0

@@ -14,7 +14,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.controllers.cib_version import CibReading
 from food.guardian.processes import package_command
 from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
-from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+from food.shared.cluster.drill_attributes import FAILED_VERDICTS, STARTED_ATTRIBUTE, stored_record
 
 EVERY_S = 15.0  # while the CIB keeps changing
 # The interval while a result is expected. A node that has just joined learns the fencing history after about 5 s.
@@ -82,7 +82,7 @@ class DrillWatch:
 
 def drill_conditions(node: str, attributes: dict[str, str]) -> list[Condition]:
     """Return the health conditions that follow from a node's permanent attributes."""
-    verdict, *details = attributes.get(RESULT_ATTRIBUTE, "").split(" ")
+    verdict, *details = stored_record(attributes).split(" ")
     conditions = []
     if "lied=1" in details:
         conditions.append(Code.DRILL_LIED(node=node))

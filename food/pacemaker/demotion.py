@@ -1,6 +1,7 @@
 """Find in the CIB why Pacemaker would take the Promoted role from a node, or stop food there, for the timeline.
 
-Only the usual reasons are recognized. Any rule or score can move the role too, and is then not named.
+Only the usual reasons are recognized. Any rule or score can move the role too, and is then not named. foodctl's
+commands need no such guess, because they announce their purpose (food/foodctl/notices.py).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def demotion_reasons(root: Element, resource: str) -> dict[str, dict[str, Explan
         for node in cib.names.values():
             planned = _planned_stop(cib, food, node)
             failure = _latest_failure(cib, related, node)
-            is_moved = any(_is_foodctls(one, food) or _moves_away(one, node) for one in constraints)
+            is_moved = any(_moves_away(one, node) for one in constraints)
             is_banned = any(_bans_from_running(one, food, node) for one in constraints)
             if reason := planned or (Explanation(Cause.REQUESTED) if is_moved else failure):
                 demotes[node.lower()] = reason
@@ -80,21 +81,12 @@ def _latest_failure(cib: Cib, related: list[Resource], node: str) -> Explanation
 
 
 def _bans_from_running(constraint: Element, food: Resource, node: str) -> bool:
-    """Return whether a foodctl command or an operator's ban keeps food off this node in every role."""
+    """Return whether an operator's ban keeps food off this node in every role."""
     if constraint.get("rsc") not in food.family:
         return False
     if any(element.get("role", "Started") != "Started" for element in constraint.iter()):
         return False
-    if _is_foodctls(constraint, food):
-        return any(expression.get("value") == node for expression in constraint.iter("expression"))
     return _moves_away(constraint, node)
-
-
-def _is_foodctls(constraint: Element, food: Resource) -> bool:
-    """Return whether a running foodctl command holds the constraint (foodctl/pacemaker/temporary_constraints.py)."""
-    name = constraint.get("id", "")
-    ends = (expression.get("id") for expression in constraint.iter("date_expression"))
-    return name.startswith(f"{food.top}-") and f"{name}-end" in ends
 
 
 def _moves_away(constraint: Element, node: str) -> bool:

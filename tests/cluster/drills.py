@@ -54,7 +54,7 @@ def findings(cluster, node):
 
 
 def forget(cluster, node):
-    for name in ("food-drill", "food-drill-started"):
+    for name in ("food-drill", "#food-drill", "food-drill-started"):
         cluster.operator("crm_attribute", f"--node={node}", "--lifetime=forever", f"--name={name}", "--delete")
 
 

@@ -82,6 +82,11 @@ def test_a_drill_passes_and_every_node_sees_its_result(settled_pair):
         assert (code, fields["covered"]) == (1, False), "this cluster has neither failover_s nor a fencing delay"
         [other] = drills.result(cluster, primary)[1]["others"]
         assert (other["node"], other["passed"], other["pause_s"]) == (node, True, fields["pause_s"])
+        rows = cluster.foodctl("--output=json", "history", "--all", node=primary, code=0).json()
+        moved, frozen = [(row["cause"], row["detail"]) for row in rows if row["kind"] == "promotion"][-2:]
+        assert (moved, frozen) == (("requested", "drill"), ("drill", ""))
+        shown = cluster.sh(primary, "crm_mon -A1")
+        assert " passed: " in shown and "started=" not in shown
     finally:
         forget(cluster, node)
 

@@ -32,7 +32,8 @@ def test_a_switchover_a_standby_and_a_crash_are_told_apart(settled_pair):
     pair = settled_pair
     first, (second,) = pair.primary(), pair.backups()
     pair.foodctl("switchover", code=0)
-    expect_move(pair, first, "requested")
+    expect_move(pair, first, "requested", "switchover")
+    assert "timeline" not in pair.sh(second, "crm_mon -A1")
     pair.settle()
     pair.standby(second)
     expect_move(pair, second, "standby")
@@ -40,7 +41,7 @@ def test_a_switchover_a_standby_and_a_crash_are_told_apart(settled_pair):
     pair.settle()
     pair.wait_failover_ready()
     pair.kill(first)
-    expect_move(pair, first, "crashed")
+    expect_move(pair, first, "crashed", "killed by signal 9 (SIGKILL)")
 
 
 def test_a_move_that_a_failed_application_forces_names_that(settled_pair):

@@ -77,7 +77,7 @@ def test_an_existing_clone_is_completed_without_a_restart(settled):
         assert result["changed"] and result["safe"]
         from_earlier_tests = {doctor.HEALTH_CONDITION}
         rows = settled.foodctl("--output=json", "history", "--all", code=0).json()
-        if any((row["pause_ms"] or 0) > result["failover_s"] * 1000 for row in rows):
+        if any((row["pause_ms"] or 0) > result["failover_s"] * 1000 for row in rows if row["kind"] != "refusal"):
             from_earlier_tests.add("slow-failover")
         assert {one["name"] for one in result["findings"]} <= from_earlier_tests
         assert {"other-nodes", "fencing-test"} <= {step["name"] for step in result["steps"]}

@@ -636,7 +636,7 @@ def two_stores_changed_at_once() -> list[Any]:
         kept = tuple(member for member in current.members if member.node != added.node)
         return tuple(sorted((*kept, added)))
 
-    def change(original: Any, self: Primary, members: MemberList, request: object = None) -> str | None:
+    def change(original: Any, self: Primary, members: MemberList, request: object = None, *_: Any) -> str | None:
         if not self.serving or self._local.log.members_index > self._local.commit:
             return "not yet"
         self.pending[self._append(Kind.MEMBERS, pack_members(members))] = request
@@ -681,9 +681,9 @@ def stale_membership_change_accepted(original: Any, change: MembershipChange, ow
 
 @defect(Primary, "change_members")
 def membership_confirmed_before_commit(
-    original: Any, self: Primary, members: MemberList, request: object = None
+    original: Any, self: Primary, members: MemberList, request: object = None, *args: Any
 ) -> str | None:
-    refused: str | None = original(self, members, request)
+    refused: str | None = original(self, members, request, *args)
     if request is not None and refused is None:
         self._local.outbox.ready.replies.append((self.pending.pop(self._local.log.last.index), Result(0, members)))
     return refused

@@ -159,6 +159,8 @@ class Model:
         if op == "close":
             self.sessions.pop(args[0], None)
             return 0, None
+        if op == "notice":
+            return 0, self.revision
         if op == "raise":
             self._raise_revision(args[0])
             return 0, self.revision

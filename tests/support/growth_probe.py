@@ -33,6 +33,7 @@ SMALL_BOUNDS = {
         "food.core.raft.replica_state.HASH_EVERY_ENTRIES": 2,
         "food.core.raft.replica_state.HASHES_KEPT_MAX": 16,
         "food.core.raft.replica_state.RECENT_HASHES_MAX": 4,
+        "food.core.state.audit.ACTS_MAX": 10,
         "food.core.state.machine.SESSIONS_MAX": 20,
         "food.daemon.clients.identities.KNOWN_MAX": 20,
         "food.daemon.memory.reply_backlog.CLIENTS_MAX": 4,

@@ -15,6 +15,7 @@ from typing import Any
 import msgpack
 
 from food.core.raft.messages import MEMBERS, START, Entry, Epoch, Member, MemberList, Position, data_bytes
+from food.core.state.callers import split_caller
 from food.shared.wire.unpack import is_uint63, new, unpack_one
 
 MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
@@ -28,20 +29,20 @@ EPOCH_STARTS_MAX = 1_000  # about 45 bytes each, on disk and in a snapshot's hea
 EpochStarts = tuple[Position, ...]
 
 
-def pack_members(members: MemberList) -> bytes:
-    """Encode a member list as the data of a MEMBERS entry."""
+def pack_members(members: MemberList, caller: bytes = b"") -> bytes:
+    """Encode a member list as the data of a MEMBERS entry, with the stamped `caller` who has asked for it, if any."""
     fields = [members.number, members.cluster, [list(member) for member in members.members]]
     if members.away or members.replaces or members.witness:  # the trailing fields are optional
         fields += [list(members.away), list(members.replaces)]
     if members.witness:
         fields.append(members.witness)
     packed: bytes = msgpack.packb(fields)
-    return packed
+    return caller + packed
 
 
 def unpack_members(data: bytes) -> MemberList:
     """Decode the data of a MEMBERS entry; raise ValueError if it is malformed."""
-    match unpack_one(data, MEMBERS_MAX):
+    match unpack_one(split_caller(data)[1] if len(data) > 1 else data, MEMBERS_MAX):
         case [number, str(cluster), [*members]] if is_uint63(number):
             return MemberList(number, cluster, tuple(map(_member, members)))
         case [number, str(cluster), [*members], [*away], [*replaces], *witness] if (

@@ -16,6 +16,7 @@ from food.core.raft.bootstrap import Intent
 from food.core.raft.messages import START, Member, MemberList, PollReply
 from food.core.raft.peers import Peer
 from food.core.raft.replica_state import ReplicaState
+from food.core.state.callers import ROOT
 from food.core.state.machine import Result
 
 RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recently
@@ -32,6 +33,7 @@ class MembershipChange(NamedTuple):
     op: str  # "add" or "remove"
     member: Member
     force: bool
+    caller: bytes = ROOT
 
 
 def parse(body: list[Any]) -> MembershipChange | None:

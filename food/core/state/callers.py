@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgpack
 
 CALLER_MARKER = 0xC1  # no msgpack value begins with this byte, so no client's command does
 NAME_BYTES_MAX = 128
+HOST_CHARS_MAX = 64  # with the longest name, a stamped identity still fits into 255 bytes
 # Senders besides the public keys of users. A session belongs to its sender.
 NODE = b"node"  # root on a node, or a gateway
 SHARED = b"shared"  # whoever has the clients' shared key, or is in the group of client.sock
@@ -29,6 +32,15 @@ class Caller(bytes):
         return cls(_pack([sender, user, generation]))
 
 
+class Stamp(NamedTuple):
+    """When and by whom an administrative act was requested (audit.py)."""
+
+    at_ms: int
+    epoch: int
+    user: str
+    host: str
+
+
 def _pack(fields: list[object]) -> bytes:
     packed: bytes = msgpack.packb(fields)
     return bytes((CALLER_MARKER, len(packed))) + packed
@@ -45,6 +57,20 @@ def with_boot(caller: bytes, boot: bytes) -> bytes:
     return _pack([*parse_caller(caller), boot]) if boot else caller
 
 
+def with_stamp(caller: bytes, at_ms: int, epoch: int, host: str) -> bytes:
+    """Add the Unix time, the epoch and the client's host to a caller identity. That needs log version 10."""
+    plain_host = "".join(char if " " <= char <= "~" else "?" for char in host[:HOST_CHARS_MAX])
+    return _pack([*parse_caller(caller), parse_boot(caller), at_ms, epoch, plain_host])
+
+
+def split_stamp(caller: bytes) -> tuple[bytes, tuple[int, int, str] | None]:
+    """Return a caller identity without what `with_stamp` has added, and that, if it has it."""
+    match msgpack.unpackb(caller[2:]):
+        case [sender, user, generation, boot, at_ms, epoch, host]:
+            return with_boot(_pack([sender, user, generation]), boot), (at_ms, epoch, host)
+    return caller, None
+
+
 def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
     """Decode a request's caller identity into (authenticated sender, user name, password version at login)."""
     sender, user, generation, *_ = msgpack.unpackb(caller[2:])
@@ -54,7 +80,7 @@ def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
 def parse_boot(caller: bytes) -> bytes:
     """Return the boot token in a caller identity, or b"" if it has none."""
     _sender, _user, _generation, *boot = msgpack.unpackb(caller[2:])
-    return b"".join(boot)
+    return b"".join(boot[:1])
 
 
 def split_caller(entry: bytes) -> tuple[bytes, bytes]:

@@ -35,6 +35,7 @@ from food.core.state.commands import (
     IMPORT_OPS,
     LOG_VERSION,
     MANY_LEASES_VERSION,
+    NOTICE,
     RAISED_REVISION_MAX,
     RENEWED,
     REPLACE_OPS,
@@ -304,11 +305,11 @@ def unpack_list(op: str, packed: bytes) -> list[Any]:
 def allows(running: Import, op: str) -> bool:
     """Return whether operation `op` may run during the import `running`.
 
-    Only session commands, renewals and its own may, and changes of users if the import brings none. Otherwise the
-    import's end would overwrite those changes.
+    Only session commands, notices, renewals and its own may, and changes of users if the import brings none. Otherwise
+    the import's end would overwrite those changes.
     """
     own = REPLACE_OPS if running.is_replacing else IMPORT_OPS
-    if op in ("open", "close", RENEWED, CHECKPOINT, *own):  # a renewal may have to clear a checkpoint
+    if op in ("open", "close", NOTICE, RENEWED, CHECKPOINT, *own):  # a renewal may have to clear a checkpoint
         return True
     return op == "auth" and not running.users and not running.is_awaited
 

@@ -23,6 +23,12 @@ CREDENTIAL_BYTES_MAX = 255
 ROOT_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
 
 
+class RelayedCaller(Caller):
+    """A caller whose request a gateway has passed on, with the address that the gateway has seen."""
+
+    host = ""
+
+
 class Identities:
     """Determines which user sent each client request, and caches the results.
 
@@ -55,6 +61,13 @@ class Identities:
     def is_trusted(self, origin: zmq.Frame) -> bool:
         """Return whether a request on client.sock comes from root or from the daemon's own user."""
         return _is_root_or_own_uid(self._peer(True, origin))
+
+    def address(self, origin: zmq.Frame) -> str:
+        """Return the address of the client on whose TCP connection a frame has arrived, or "" if it is unknown."""
+        try:
+            return str(origin.get("Peer-Address")).removeprefix("::ffff:")
+        except zmq.ZMQError:
+            return ""
 
     def _peer(self, local: bool, origin: zmq.Frame) -> str:
         """Return a local client's Peer-Address or a TCP client's User-Id (its public key), or "" if unavailable.
@@ -110,6 +123,10 @@ def _decode_credential(credential: bytes) -> object:
 
 def _caller_from_credential(claim: object) -> Caller:
     match claim:
+        case [bytes(credential), str(host)]:
+            caller = RelayedCaller(_caller_from_credential(_decode_credential(credentials.frame(credential))))
+            caller.host = host
+            return caller
         case None:
             return callers.ROOT
         case []:

@@ -472,6 +472,10 @@ class Transport:
             return None
         return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._base_port + 2}"
 
+    def node_at(self, address: str) -> str | None:
+        """Return the other node that has a link with this address, if there is one."""
+        return next((node for node, links in self._peer_links.items() if address in links), None)
+
     def connect_to_client_port(self, node: str) -> zmq.Socket[bytes] | None:
         """Return a new socket that is writable once it has connected to `node`, or None if the node is unknown.
 

@@ -12,7 +12,7 @@ import msgpack
 
 from food.core.raft.messages import Entry, Epoch, Position
 from food.core.state.leases import unpack_record
-from food.core.state.machine import IMPORT, USERS, State
+from food.core.state.machine import IMPORT, TRAIL, USERS, State
 from food.core.state.rows import StateBuilder, StateMetadata, is_same_hash
 from food.daemon.storage import damaged_segments, sqlite_wal
 from food.daemon.storage.damaged_copy import copy_readable
@@ -95,7 +95,7 @@ class DamagedSalvage(Salvage):
                     builder.records[number] = data
                 elif number == USERS:
                     self.losses.append("the users and roles are lost, so a restore leaves authentication disabled")
-                elif number != IMPORT:
+                elif number not in (IMPORT, TRAIL):
                     self.losses.append("a client session or lease is lost, so its latest writes may be missing")
         self._drop_keys_of_lost_leases(builder)
         applied, revision, state_hash, *version_2_fields = self._get_meta("state")

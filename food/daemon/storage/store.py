@@ -53,7 +53,7 @@ from food.core.state import growth
 from food.core.state.commands import (
     LOG_VERSION,
 )
-from food.core.state.machine import FEED_WATCHDOG_EVERY_LEASES, IMPORT, Changes, State
+from food.core.state.machine import FEED_WATCHDOG_EVERY_LEASES, IMPORT, TRAIL, Changes, State
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
@@ -791,6 +791,8 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
 def _record_name(number: int) -> str:
     if number == IMPORT:
         return "the import"
+    if number == TRAIL:
+        return "the audit trail"
     return f"client session {number}" if number > 0 else f"lease {-number}" if number else "the table of users"
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from food.conditions.entry import Kind
-from food.conditions.timeline import PAUSE_MS_MIN, Cause, Event
+from food.conditions.timeline import PAUSE_MS_MIN, Cause, Event, EventKind, Purpose, as_detail
 from food.core.raft.messages import LastRun, PollReply, TakeoverFlag
 from food.core.raft.peers import POLL_INTERVAL_MS, Peer
 from food.core.replica import Replica
 from food.core.roles.primary import Primary
+from food.core.state.audit import Notice
 from food.shared.wire.roles import DEMOTED, TAKEN_OVER, Role
 
 STALL_MS = 2 * POLL_INTERVAL_MS  # even an idle daemon ticks more often
@@ -40,8 +42,9 @@ def latest_from_node(replica: Replica, peer: Peer) -> Peer:
 
 def end_of(replica: Replica, peer: Peer) -> str:
     """Return how the process that sent the reply in `peer` has ended, or "" if that is not known."""
-    proof = replica.pair.termination_cause(peer)
-    if proof == "fenced":
+    if exit_reason_of(replica, peer):
+        return Cause.CRASHED
+    if replica.pair.termination_cause(peer) == "fenced":
         return Cause.FENCED
     if has_restarted(replica, peer):
         return latest_from_node(replica, peer).reply.last_run.end
@@ -49,6 +52,34 @@ def end_of(replica: Replica, peer: Peer) -> str:
         return Cause.STOPPED
     # Without a goodbye, the report is the guardian's, which makes none after a stop.
     return Cause.CRASHED if replica.pair.is_exit_reported(peer) else ""
+
+
+def exit_reason_of(replica: Replica, peer: Peer) -> str:
+    """Return why the process that sent the reply in `peer` has crashed, as it or its successor has said, or ""."""
+    message = replica.peers.exit_reasons.get(peer.member.node)
+    if message and message.incarnation == peer.reply.own_incarnation:
+        return as_detail(message.text)
+    return as_detail(latest_from_node(replica, peer).reply.exit_reason) if has_restarted(replica, peer) else ""
+
+
+def with_notice(reason: Reason, notice: Notice | None, began_ms: int, rows: Iterable[Event]) -> Reason:
+    """Return the reason for a new row, with the purpose that foodctl has announced for it, if any.
+
+    A notice explains no crash, and only the next change of the primary or the members. `rows` are the earlier ones.
+    """
+    if notice is None or notice.node != reason.subject or began_ms >= notice.expires_ms:
+        return reason
+    changes = (row for row in rows if row.revision and row.kind in (EventKind.PROMOTION, EventKind.ALONE))
+    if any((row.epoch, row.resumed_ms) > (notice.epoch, notice.at_ms) for row in changes):  # one epoch has one clock
+        return reason
+    if notice.purpose == Purpose.FREEZE:
+        is_silence = reason.cause in (Cause.SILENT, Cause.FENCED, Cause.NODE_DOWN)
+        return Reason(Cause.DRILL, notice.node) if is_silence else reason
+    if reason.cause == Cause.MOVED:
+        return Reason(Cause.REQUESTED, notice.node, notice.purpose)
+    if reason.cause == Cause.STOPPED and notice.purpose in (Purpose.RESTART, Purpose.REINIT):
+        return Reason(Cause.STOPPED, notice.node, notice.purpose)
+    return reason
 
 
 def of_former_primary(replica: Replica, former: Peer, why: str, unfit_code: str, now_ms: int) -> Reason:
@@ -60,7 +91,7 @@ def of_former_primary(replica: Replica, former: Peer, why: str, unfit_code: str,
     if has_restarted(replica, former) and (resignation := latest_from_node(replica, former).reply.last_run.resignation):
         return Reason(resignation, node)
     if end := end_of(replica, former):
-        return Reason(end, node)
+        return Reason(end, node, exit_reason_of(replica, former))
     # A majority can elect a node before the former primary's reply arrives.
     is_answering = why == DEMOTED or now_ms - latest_from_node(replica, former).polled_ms < STALL_MS
     if has_restarted(replica, former) or not is_answering:
@@ -84,7 +115,7 @@ def unfit_code_of(reply: PollReply) -> str:
     return next((code for (kind, _), code in conditions if kind in kinds), "")
 
 
-def of_restart(replica: Replica, own_run: LastRun, last_row: Event | None) -> tuple[Reason, int]:
+def of_restart(replica: Replica, own_run: LastRun, own_exit_reason: str, last_row: Event | None) -> tuple[Reason, int]:
     """Return why no primary has served since this daemon's start, and the last Unix time at which one did, or 0.
 
     The daemons that ended last are the reason, unless the primary may have gone on without them. `last_row` is the
@@ -114,7 +145,10 @@ def of_restart(replica: Replica, own_run: LastRun, last_row: Event | None) -> tu
     nodes = sorted(member.node for member in together if member in later and runs[member].end == last.end)
     if last.resignation and len(nodes) == 1:  # the pause had begun before the stop, which left the others running
         return Reason(last.resignation, nodes[0]), served_at_ms
-    return Reason(last.end, " ".join(nodes)), served_at_ms
+    exit_reasons = {peer.member.node: peer.reply.exit_reason for peer in replica.peers.known.values()}
+    exit_reasons[local.member.node] = own_exit_reason
+    detail = as_detail(exit_reasons[nodes[0]]) if len(nodes) == 1 else ""
+    return Reason(last.end, " ".join(nodes), detail), served_at_ms
 
 
 class Wait:
@@ -157,7 +191,7 @@ class Wait:
         nodes = " ".join(sorted(peer.member.node for peer in self.awaited))
         ends = {end_of(replica, peer) for peer in self.awaited}
         if len(ends) == 1 and (end := ends.pop()):
-            return Reason(end, nodes)
+            return Reason(end, nodes, exit_reason_of(replica, self.awaited[0]) if len(self.awaited) == 1 else "")
         answering = [peer for peer in self.awaited if latest_from_node(replica, peer).polled_ms > self._began_ms]
         if not answering or self._silent_ms >= (pause_ms - self._stalled_ms) * 0.6:
             return Reason(Cause.SILENT, nodes)

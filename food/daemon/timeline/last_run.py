@@ -11,12 +11,13 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
-from food.conditions.timeline import AT_MS_MAX, Cause
+from food.conditions.timeline import AT_MS_MAX, Cause, as_detail
 from food.core.raft.messages import LastRun
 from food.shared.files.durable import replace_file
 
 FILE = "last-run.json"
 MARKER_FILE = "daemon-started"
+FAILURE_FILE = "failed"  # the guardian writes "DATE TIME REASON" there
 WRITTEN_FILES = ("food.db", "food.db-wal")  # each write changes one of them
 RUNNING = "running"
 
@@ -28,6 +29,8 @@ class LastRunFile:
         self._temporary = data_dir / f"{FILE}.new"
         self._outage_since_ms = 0  # as in the file
         self._marker = run_dir / MARKER_FILE
+        self._failure = run_dir / FAILURE_FILE
+        self.exit_reason = ""  # of the last daemon, if it has crashed. `on_start` sets it
         self._written_at_ms = max(_modified_at_ms(data_dir / name) for name in WRITTEN_FILES)
 
     def on_start(self) -> LastRun:
@@ -35,6 +38,10 @@ class LastRunFile:
         last_run = LastRun()
         with contextlib.suppress(OSError, ValueError, RecursionError):
             last_run = self._interpret(json.loads(self._path.read_bytes()))
+        # An older failure is that of an earlier daemon.
+        if last_run.end == Cause.CRASHED and _modified_at_ms(self._failure) > _modified_at_ms(self._marker):
+            with contextlib.suppress(OSError):
+                self.exit_reason = as_detail(self._failure.read_text(errors="replace").split(" ", 2)[-1])
         with contextlib.suppress(OSError):
             self._marker.touch()
         self._outage_since_ms = last_run.served_at_ms

@@ -1,4 +1,4 @@
-"""Append a row to the log for each promotion, each pause of writes, and each time on one disk.
+"""Append a row to the log for each promotion, each pause or refusal of writes, and each time on one disk.
 
 Only the primary writes rows. It revises those of its epoch when it learns more, and ends any node's time on one disk.
 """
@@ -24,9 +24,10 @@ from food.core.raft.promotions import pack_event
 from food.core.replica import Replica
 from food.core.roles.primary import Primary
 from food.core.roles.transitions import Phase
-from food.core.state.commands import TIMELINE_VERSION
+from food.core.state.commands import AUDIT_VERSION, TIMELINE_VERSION
 from food.daemon.timeline import causes
 from food.daemon.timeline.causes import Reason
+from food.daemon.timeline.refusals import RefusalTracker, Span
 from food.daemon.timeline.service import Service, ServiceTracker
 from food.shared.wire.roles import DEMOTED
 
@@ -38,8 +39,8 @@ ANSWER_MS_MAX = 10_000  # what Pacemaker shows this long before or after a row d
 # A later answer can still show a failure that preceded the row, because Pacemaker records the time of each failure.
 LATE_ANSWER_MS_MAX = 30_000
 ASK_AGAIN_MS = 3_500  # on a busy node, a question to Pacemaker can time out
-DEMOTIONS = (Cause.MOVED, Cause.UNFIT)
-REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED)
+DEMOTIONS = (Cause.MOVED, Cause.REQUESTED, Cause.UNFIT)
+REVISABLE = (*DEMOTIONS, Cause.SILENT, Cause.STOPPED, Cause.CRASHED)
 
 Reasons = Mapping[str, Mapping[str, Sequence[object]]]  # demotion.py's `Explanation`, by Pacemaker's action and by node
 
@@ -54,9 +55,15 @@ class Inquiry(NamedTuple):
     is_inherited: bool = False  # from a former primary, so every answer is late
 
 
+def _needs_pacemaker(reason: Reason) -> bool:
+    """Return whether only the CIB can say more. What it suggests must never replace what a part of food knew."""
+    return reason.cause in (Cause.MOVED, Cause.STOPPED) and not reason.detail
+
+
 class TimelineRecorder:
     def __init__(self, replica: Replica):
         self.services = ServiceTracker(replica)
+        self.refusals = RefusalTracker(replica)
         self.alone_count = 0  # how often this process has begun to write to one disk
         self._replica = replica
         self._local = replica.local
@@ -116,6 +123,9 @@ class TimelineRecorder:
         service = self.services.find_newer()
         if service and self._replica.primary:
             self._on_own_service(service)
+        if service:
+            for reason, span in self.refusals.on_service(service).items():
+                self._add_refusal(service, reason, span)
         self.services.record(service)
 
     def _track_members(self) -> None:
@@ -194,7 +204,8 @@ class TimelineRecorder:
         if row is None:  # a new cluster's first primary
             return
         last = self.services.last
-        last_row = next((one for one in reversed(self._local.promotion_history) if one.revision), None)
+        resumptions = [one for one in self._local.promotion_history if one.revision and one.kind != EventKind.REFUSAL]
+        last_row = resumptions[-1] if resumptions else None
         peer = last.primary if last else None
         is_upper_bound = False
         if last and last_row and last_row.epoch > last.epoch:  # this node has missed a primary that served
@@ -212,13 +223,16 @@ class TimelineRecorder:
         elif last:
             reason = self.services.wait.reason(self._replica, pause_ms)
         else:
-            reason, served_at_ms = causes.of_restart(self._replica, self.services.last_run, last_row)
+            reason, served_at_ms = causes.of_restart(
+                self._replica, self.services.last_run, self.services.exit_reason, last_row
+            )
             # After a boot, the wall clock may be behind.
             pause_ms = service.unix_ms - served_at_ms if 0 < served_at_ms <= service.unix_ms else UNKNOWN_MS
             is_upper_bound = reason.cause != Cause.STOPPED
         if abandoned := self._abandoned_nodes(service.epoch):
             reason = Reason(Cause.ABANDONED, abandoned)
             is_upper_bound = True  # they may have served without this node
+        reason = self._with_notice(reason, service, pause_ms)
         self._revise(
             row,
             **reason._asdict(),
@@ -227,7 +241,10 @@ class TimelineRecorder:
             alone_ms=ONGOING_MS if is_alone else 0,
             resumed_after_ms=max(0, service.unix_ms - row.at_ms),
         )
-        self._inquire(row.key, reason, None if row.why == DEMOTED else peer)
+        self._inquire(row.key, reason, None if row.why == DEMOTED and reason.cause != Cause.CRASHED else peer)
+
+    def _with_notice(self, reason: Reason, service: Service, pause_ms: int) -> Reason:
+        return causes.with_notice(reason, self._local.state.trail.notice, service.unix_ms - pause_ms, self._rows())
 
     def _abandoned_nodes(self, epoch: int) -> str:
         """Return the nodes that `foodctl member survive` has given up for this epoch."""
@@ -250,30 +267,41 @@ class TimelineRecorder:
         # The wait has the last reply of the process that was dropped, even if another has started since.
         peer = self.services.wait.awaited[0] if self.services.wait.awaited else peer
         if peer and (end := causes.end_of(self._replica, peer)):
-            return Reason(end, node), peer
+            return Reason(end, node, causes.exit_reason_of(self._replica, peer)), peer
         reason = self.services.wait.reason(self._replica, pause_ms)
         return reason if reason.subject else Reason(Cause.SILENT, node), peer
 
     def _add_row(self, service: Service, kind: EventKind, reason: Reason, peer: Peer | None, pause_ms: int) -> None:
         self._number += 1
+        reason = self._with_notice(reason, service, pause_ms)
         node = self._local.member.node
         row = Event(service.epoch, node, "", "", service.unix_ms, UNKNOWN_MS, self._number, kind=kind)
         self._revise(row, **reason._asdict(), pause_ms=pause_ms, alone_ms=ONGOING_MS if kind is EventKind.ALONE else 0)
         if peer:
             self._inquire(row.key, reason, peer)
 
+    def _add_refusal(self, service: Service, reason: Reason, span: Span) -> None:
+        length_ms = span.seen_ms - span.began_ms
+        if length_ms < PAUSE_MS_MIN or self._local.state.log_version < AUDIT_VERSION:
+            return
+        ended = service._replace(unix_ms=service.unix_ms - (service.real_ms - span.seen_ms))
+        # The former primary may have written the row, and was lost before a poll reply showed the end.
+        inherited = (row for row in self._rows() if row.epoch < service.epoch and row.cause == reason.cause)
+        if not any(abs(row.began_ms - (ended.unix_ms - length_ms)) < PAUSE_MS_MIN for row in inherited):
+            self._add_row(ended, EventKind.REFUSAL, reason, None, length_ms)
+
     # --- Causes that become clear later ---
 
     def _inquire(self, key: tuple[int, int], reason: Reason, peer: Peer | None) -> None:
         if reason.cause in REVISABLE:
             self._inquiries.append(Inquiry(key, reason, peer, self.services.now_ms))
-            self._is_question_due |= reason.cause != Cause.SILENT
+            self._is_question_due |= _needs_pacemaker(reason)
 
     def _inherit_inquiries(self, service: Service) -> None:
         """Inquire about the recent stops and demotes, whose writer may have lost its role before Pacemaker answered."""
         for row in self._local.promotion_history:
-            if row.cause in (Cause.STOPPED, Cause.MOVED) and service.unix_ms - row.resumed_ms < LATE_ANSWER_MS_MAX:
-                reason = Reason(row.cause, row.subject)
+            reason = Reason(row.cause, row.subject, row.detail)
+            if _needs_pacemaker(reason) and service.unix_ms - row.resumed_ms < LATE_ANSWER_MS_MAX:
                 self._inquiries.append(Inquiry(row.key, reason, None, service.core_ms, is_inherited=True))
                 self._is_question_due = True
 
@@ -283,17 +311,21 @@ class TimelineRecorder:
         waited_ms = self.services.now_ms - inquiry.since_ms
         if peer := inquiry.peer:
             end = causes.end_of(self._replica, peer)
+            if reason.cause == Cause.CRASHED:  # whatever has followed, such as a fencing, is not the cause
+                end = Cause.CRASHED
             if end and end != Cause.STOPPED:
-                self._set_reason(inquiry, Reason(end, reason.subject))
-                return None
+                exit_reason = causes.exit_reason_of(self._replica, peer)
+                inquiry = self._set_reason(inquiry, Reason(end, reason.subject, exit_reason))
+                may_learn_more = end == Cause.CRASHED and not causes.has_restarted(self._replica, peer)
+                return inquiry if may_learn_more and not exit_reason else None
             if causes.latest_from_node(self._replica, peer).polled_ms > inquiry.since_ms:
                 return inquiry._replace(peer=None)  # whatever happens to that node from now on is another event
             if reason.cause in DEMOTIONS and not end:  # that assumed a node that still answers
                 if waited_ms < PAUSE_MS_MIN:
                     return inquiry
                 return self._set_reason(inquiry, Reason(Cause.SILENT, reason.subject))
-        if reason.cause == Cause.SILENT:
-            return inquiry if peer else None
+        if not _needs_pacemaker(reason):
+            return inquiry if peer and (reason.cause == Cause.SILENT or waited_ms < ANSWER_MS_MAX) else None
         if shown := self._pacemakers_reason(inquiry):
             self._set_reason(inquiry, shown)
             return None

@@ -41,6 +41,7 @@ class ServiceTracker:
 
     def __init__(self, replica: Replica):
         self.last_run = LastRun()  # of the daemon before this one
+        self.exit_reason = ""  # of that daemon, if it has crashed
         self.now_ms = self.real_ms = 0  # as of the last `advance`
         self.last: Service | None = None
         self.wait = Wait(0)

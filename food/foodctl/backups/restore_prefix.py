@@ -44,6 +44,7 @@ from food.foodctl.backups.source import (
 from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import COMPARE, argument_bytes, confirm, make_client, print_result, report_error
 from food.foodctl.messages import warn
+from food.foodctl.notices import announce_partial_restore
 from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize
 
@@ -287,6 +288,7 @@ def _write(client: Client, difference: Difference, ways_out: str) -> int:
     progress = Progress("restored", difference.writes)
     unwritten = 0
     try:
+        announce_partial_restore(client, difference.writes)
         with progress:
             for batch in difference.batches():
                 unchanged = [Condition(write.key, "revision", "=", write.revision) for write in batch]

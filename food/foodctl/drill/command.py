@@ -14,6 +14,7 @@ from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.status import NodeStatus
 from food.client.target import Target
+from food.conditions import timeline
 from food.conditions.entry import Trait
 from food.foodctl.cluster.ban_check import restart_on, side_effects
 from food.foodctl.cluster.observer import Observer, wait_until
@@ -41,6 +42,7 @@ from food.foodctl.interface import (
     report_error,
 )
 from food.foodctl.messages import warn
+from food.foodctl.notices import announce
 from food.foodctl.pacemaker.temporary_constraints import Purpose, delete_leftovers
 from food.foodctl.promoted_role import choose_target, move, read_clone
 from food.foodctl.setup.command import offer_plan
@@ -56,6 +58,7 @@ from food.shared.cluster.drill_attributes import STARTED_ATTRIBUTE
 
 READY_S = 30.0  # for the cluster to settle, before and after the switchover
 LAST_CHECK_S = 15.0  # a peer forgets an earlier drill at its next poll of Pacemaker
+NOTICE_S = LAST_CHECK_S + 30.0  # the freeze follows its notice within this time
 SERVE_S = 60.0  # for food to serve again after the processes have continued
 LOCK_S = 15.0  # food holds the lock for a moment when it stores a result at its start
 # The doctor's dangers that leave the fencing of a frozen node, and the failover, intact. A drill may help to fix them.
@@ -122,12 +125,13 @@ def _drill(options: argparse.Namespace, lock: int) -> int:
             if (source := cluster.primary.node or "") != node:
                 warn(f"moving the primary from {source} to {node}")
                 delete_leftovers(cluster.facts.cib, resource)
-                move(client, cluster.facts, resource, Purpose.SWITCHOVER, source, node, SWITCHOVER_S)
+                move(client, cluster.facts, resource, timeline.Purpose.DRILL, source, node, SWITCHOVER_S)
             with suppress(Unavailable):  # it only limits the damage to other programs' files
                 cli.run("sync")
             set_attribute(node, STARTED_ATTRIBUTE, str(started))
             cluster = _inspect(client, resource)
             setting = _setting(cluster, started)
+            announce(client, timeline.Purpose.FREEZE, node, NOTICE_S)
         except (FoodError, KeyboardInterrupt) as error:
             return _give_up(options, node, str(error) or "interrupted")
     code = run_detached(lambda: _work(options, cluster, setting, limits, lock))
@@ -137,6 +141,8 @@ def _drill(options: argparse.Namespace, lock: int) -> int:
 
 
 def _give_up(options: argparse.Namespace, node: str, why: str) -> int:
+    with suppress(FoodError), make_client(options) as client:  # or a real loss of this node would pass for the drill
+        announce(client, timeline.Purpose.FREEZE, node, 0)
     with suppress(Unavailable):
         set_attribute(node, STARTED_ATTRIBUTE, None)
     return report_error(options, f"{why}. Nothing was frozen, but the primary may have moved", OUTCOME_UNKNOWN)

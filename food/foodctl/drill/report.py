@@ -27,7 +27,7 @@ from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdi
 from food.pacemaker.facts.locations import has_witnesses
 from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory, completed_at
-from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+from food.shared.cluster.drill_attributes import RECORD_ATTRIBUTE, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
 
 FAILED = 1
 RESULT_S = 60.0  # for a node that has just booted to rejoin the cluster
@@ -88,7 +88,7 @@ def do_clear(options: argparse.Namespace) -> int:
     facts = queries.read_cluster_or_explain()
     refusals.check_quorum(facts)
     node = facts.local
-    for name in (STARTED_ATTRIBUTE, RESULT_ATTRIBUTE):
+    for name in (STARTED_ATTRIBUTE, RECORD_ATTRIBUTE, RESULT_ATTRIBUTE):
         set_attribute(node, name, None)
     text = f"{node} has no drill result now. `foodctl check` may need half a minute to show that."
     print_result(options, text, result_fields(node, None))
@@ -141,9 +141,29 @@ def store_result(facts: Facts, journal: Journal | None, lock: int, *, needs_reco
     if result.verdict is Verdict.NO_RECORD and needs_record:
         raise Unavailable(result.verdict.text)
     if (result := result.following(previous)) != previous:
-        set_attribute(node, RESULT_ATTRIBUTE, result.format())
+        _write_result(facts, result)
     if unread is not None:
         set_attribute(node, STARTED_ATTRIBUTE, None)
+
+
+def _write_result(facts: Facts, result: Result) -> None:
+    node = facts.local
+    if _may_have_older_member(facts):  # compat: 0.11
+        set_attribute(node, RESULT_ATTRIBUTE, result.format())
+        return
+    set_attribute(node, RECORD_ATTRIBUTE, result.format())  # first, because the words may replace the only record
+    set_attribute(node, RESULT_ATTRIBUTE, result.describe())
+
+
+def _may_have_older_member(facts: Facts) -> bool:  # compat: 0.11
+    try:
+        for resource in food_resources(facts.cib):
+            with OperatorClient._for_target(node_target(resource.id), gather.DAEMONS_S) as client:
+                if not any(daemon.audits for daemon in client.status().nodes.values()):
+                    return True
+    except FoodError:
+        return True
+    return not food_resources(facts.cib)
 
 
 def _may_lack_record(stored: Result, journal: Journal) -> bool:
@@ -222,9 +242,7 @@ def _describe(facts: Facts, node: str) -> Iterator[str]:
         can_drill = drill_times.can_drill(facts, node)
         yield f"{node}: no drill yet. Run `foodctl drill` there." if can_drill else f"{node}: it cannot have a drill."
         return
-    when = time.strftime("%Y-%m-%d %H:%M", time.localtime(result.started))
-    outcome = "passed" if result.verdict is Verdict.PASSED else "did not pass"
-    yield f"{node}: the drill of {when} {outcome}: {result.verdict.text}."
+    yield f"{node}: {result.describe()}."
     if result.lied:
         harm = "resources can run twice" if has_witnesses(facts) else "a failover can lose writes"
         yield f"  Until a drill passes, {harm}. Repair the fence device, and repeat the drill."

@@ -5,12 +5,14 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.target import Target
+from food.conditions import timeline
 from food.foodctl import endpoints, members
 from food.foodctl.cluster.ban_check import check_bans, restart_on
 from food.foodctl.cluster.observer import Observer
@@ -18,6 +20,7 @@ from food.foodctl.cluster.view import ClusterView
 from food.foodctl.facts.causes import joined
 from food.foodctl.interface import REINIT_S, OperatorClient, confirm, make_client, print_result
 from food.foodctl.messages import warn
+from food.foodctl.notices import announce
 from food.foodctl.pacemaker.temporary_constraints import (
     Purpose,
     ban,
@@ -56,7 +59,9 @@ def do_reinit(options: argparse.Namespace) -> int:
         directory = find_data_directory(facts.cib, resource)
         reinit = Reinit(client, facts, resource, directory, timeout_s)
         ask = partial(_confirm_side_effects, options)
-        location = reinit.set_store_aside(ask, abandons_writes=options.abandon_writes)
+        location = reinit.set_store_aside(
+            ask, partial(_announce, options, node), abandons_writes=options.abandon_writes
+        )
         earlier = [str(path) for path in directory.stores_set_aside if path != location]
         for path in earlier:
             warn(f"a store that was set aside earlier is in {path}")
@@ -98,6 +103,11 @@ def _confirm_side_effects(options: argparse.Namespace, view: ClusterView) -> Non
         confirm(options, f"Stop {view.resource.id} on {node}?")
 
 
+def _announce(options: argparse.Namespace, node: str) -> None:
+    with suppress(FoodError), make_client(options) as client:  # unlike the shared key, root on a node may send a notice
+        announce(client, timeline.Purpose.REINIT, node, READY_S)
+
+
 def _describe(local: LocalNode) -> str:
     if not local.stays_stopped:
         role = "member" if local.row and local.row.voting else "learner"
@@ -123,7 +133,9 @@ class Reinit:
         self._old_store = ""  # the ID of the store that was set aside, if food ran with it
         self._was_stopped = False  # Pacemaker kept food off this node before the command began
 
-    def set_store_aside(self, ask: Callable[[ClusterView], None], *, abandons_writes: bool) -> Path | None:
+    def set_store_aside(
+        self, ask: Callable[[ClusterView], None], announce_stop: Callable[[], None], *, abandons_writes: bool
+    ) -> Path | None:
         """Stop food here, move its store, and return where that is. Return None if an earlier run has moved it."""
         before = self._wait_until_ready(abandons_writes)
         if not self._is_store_replaced(before):
@@ -136,6 +148,8 @@ class Reinit:
             self._directory.finish_interrupted_move()
             return None
         self._old_store = before.own.store if before.own else ""
+        if before.primary and before.own and not before.conflict:  # otherwise, the stop leaves no row
+            announce_stop()
         self._primary_seen_at = time.monotonic()
         self._ban_renewed_at = time.monotonic()
         if not self._was_stopped:

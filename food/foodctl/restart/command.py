@@ -9,12 +9,14 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from food.client.errors import FoodError, OutcomeUnknown, Refused
+from food.conditions import timeline
 from food.conditions.catalog import Code
 from food.foodctl.cluster.baseline import Baseline
 from food.foodctl.cluster.observer import Observer
 from food.foodctl.cluster.view import ClusterView
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, confirm, make_client, print_result
 from food.foodctl.messages import warn
+from food.foodctl.notices import announcing
 from food.foodctl.pacemaker import agent
 from food.foodctl.pacemaker.temporary_constraints import (
     ConstraintExists,
@@ -149,15 +151,17 @@ class RollingRestart:
         return view
 
     def _step(self, view: ClusterView, node: str) -> None:
+        client = self._observer.client
         if plan.needs_switchover(view, node):
             successor = plan.choose_successor(view)
             warn(f"moving the primary from {node} to {successor}")
-            move(self._observer.client, view.facts, view.resource, Purpose.RESTART, node, successor, self._move_s)
+            move(client, view.facts, view.resource, timeline.Purpose.RESTART, node, successor, self._move_s)
             return
         assert node != view.food.primary or view.food.members == [node]
         warn(f"restarting {node}")
         self._stopped_at[node] = time.monotonic()
-        with holding(ban(view.resource, node, plan.ban_attributes(view, node), self._wait_s)):
+        constraint = ban(view.resource, node, plan.ban_attributes(view, node), self._wait_s)
+        with announcing(client, timeline.Purpose.RESTART, node, self._wait_s), holding(constraint):
             self._observer.wait(lambda view: self._why_ban_is_needed(view, node), self._wait_s)
 
     def _why_ban_is_needed(self, view: ClusterView, node: str) -> str:

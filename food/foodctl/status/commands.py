@@ -23,7 +23,7 @@ from food.foodctl.health.status_text import describe
 from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
 from food.foodctl.members import DOCTOR_HINT
 from food.foodctl.messages import warn
-from food.foodctl.status.history import describe_history, event_as_json
+from food.foodctl.status.history import describe_history, read_history, row_as_json
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis
@@ -45,7 +45,8 @@ def add_commands(commands: Commands) -> None:
     history = commands.add(
         "history",
         do_history,
-        "Shows each recent promotion, pause of writes and time on one disk: when, how long, and why.",
+        "Shows each recent promotion, pause or refusal of writes, and time on one disk: when, how long, and why. Also"
+        " shows who has changed users or members, restored keys, or deleted a range of keys.",
     )
     add_stale_option(history)
     history.add_argument("--all", action="store_true", help="with --output json: all rows, not only the promotions")
@@ -112,8 +113,8 @@ def do_history(options: argparse.Namespace) -> int:
         if options.output == "json" and not options.all:
             print(json.dumps([promotion._asdict() for promotion in client.history(stale=options.stale)]))
             return 0
-        events = client._timeline(options.stale)
-    print(json.dumps([*map(event_as_json, events)]) if options.output == "json" else describe_history(events))
+        rows = read_history(client, stale=options.stale)
+    print(json.dumps([*map(row_as_json, rows)]) if options.output == "json" else describe_history(rows))
     return 0
 
 

@@ -23,6 +23,7 @@ class Caller(NamedTuple):
 NOBODY, GATEWAY = Caller(credentials.NOBODY), Caller(credentials.GATEWAY)
 CALLER = ContextVar("caller", default=NOBODY)
 IS_LOCAL = ContextVar("is_local", default=False)  # the current call's client connected through loopback
+HOST = ContextVar("host", default="")  # of the current call's client, if the daemons can record it
 
 
 @contextmanager

@@ -86,6 +86,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not derive from this class
         policy, verdict = self._policy, cast("str | asyncio.Future[str]", "")
         policy.connections.add(self)
+        if peer_name := transport.get_extra_info("peername"):
+            self.peer.address = peer_name[0].removeprefix("::ffff:")
         if tls := transport.get_extra_info("ssl_object"):
             self._read_certificate(tls)
         if policy.users:

@@ -313,7 +313,7 @@ class GrpcCalls:
         """Run a unary call, send its response or error, and return the response size in bytes, or 0 after an error."""
         method = stream.method
         assert method and method.unary
-        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
+        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback, self._peer.address)
         LATE_AT.set(stream.late_at)
         budget.begin_call(self._peer.account, budget.GRPC_COPIES)
         slot = self._new_slot(method)
@@ -363,7 +363,7 @@ class GrpcCalls:
     async def _stream(self, stream: Stream) -> None:
         method, streams = stream.method, self._streams
         assert method and method.streaming
-        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback)
+        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback, self._peer.address)
         budget.STREAM_ACCOUNT.set(self._peer.account)
         slot, memory = self._new_slot(method), self._api.stream_memory
         sender = Sender(GrpcOutlet(streams, stream), slot, memory)

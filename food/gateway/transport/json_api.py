@@ -88,7 +88,7 @@ async def handle_request(
         method = method.for_request(headers)
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
-        api.begin_call(headers.token, peer.common_name, peer.loopback)
+        api.begin_call(headers.token, peer.common_name, peer.loopback, peer.address)
         with Slot(api.scheduler, method.name, id(peer), method.count) as slot:
             if method.streaming:
                 budget.STREAM_ACCOUNT.set(peer.account)

@@ -34,6 +34,7 @@ class Peer:
     hosts: Collection[str] = ()  # accepted Host names on loopback, in lowercase
     on_refusal: Callable[[str, str], None] = lambda reason, text: None
     account: Account | None = None
+    address: str = ""  # the client's
     _good_host: str = ""  # the last Host value that passed the check
 
     def check_request(self, headers: RequestHeaders, *, allows_any_host: bool = False) -> EtcdError | None:

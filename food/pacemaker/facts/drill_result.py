@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+import time
 from enum import StrEnum
 from typing import NamedTuple
 
 from food.pacemaker.cib import Cib
-from food.shared.cluster.drill_attributes import FAILED_VERDICTS, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+from food.shared.cluster.drill_attributes import FAILED_VERDICTS, STARTED_ATTRIBUTE, stored_record
 
 JOURNAL_FILE = "/etc/food/drill"  # on the drilled node: ../drill/journal.py
 TIMES = ("off_s", "reported_s", "pause_s", "delay_s", "device_s", "takeover_s")
@@ -78,15 +79,20 @@ class Result(NamedTuple):
         inherited = previous is not None and previous.lied and self.verdict is not Verdict.PASSED
         return self._replace(lied=self.verdict is Verdict.LIED or inherited)
 
+    def describe(self) -> str:
+        when = time.strftime("%Y-%m-%d %H:%M", time.localtime(self.started))
+        outcome = "passed" if self.verdict is Verdict.PASSED else "did not pass"
+        return f"the drill of {when} {outcome}: {self.verdict.text}"
+
     def format(self) -> str:
-        """Return the value of RESULT_ATTRIBUTE: the verdict, followed by words of the form NAME=VALUE."""
+        """Return the record: the verdict, followed by words of the form NAME=VALUE."""
         times = (f"{name}={value:.1f}" for name in TIMES if (value := getattr(self, name)) is not None)
         others = f"started={self.started} promoted_ms={self.promoted_ms} config={self.config} lied={self.lied:d}"
         return " ".join([self.verdict, *times, others])
 
 
 def parse_result(text: str) -> Result | None:
-    """Parse RESULT_ATTRIBUTE, or return None if it is invalid. A later version may add names and verdicts."""
+    """Parse a record, or return None if it is invalid. A later version may add names and verdicts."""
     verdict, _, rest = text.partition(" ")
     values = {name: value for name, _, value in (word.partition("=") for word in rest.split())}
     try:
@@ -101,7 +107,7 @@ def parse_result(text: str) -> Result | None:
 
 
 def stored_result(cib: Cib, node: str) -> Result | None:
-    return parse_result(cib.permanent.get(node, {}).get(RESULT_ATTRIBUTE, ""))
+    return parse_result(stored_record(cib.permanent.get(node, {})))
 
 
 def unread_drill(cib: Cib, node: str) -> int | None:

@@ -14,6 +14,7 @@ from food.shared.wire.codec import pack
 MAGIC = b"\xc1food"
 PROOF_BYTES = 16
 NAME_BYTES_MAX = 128
+HOST_CHARS_MAX = 64
 
 
 def for_user(name: str, generation: int = 0) -> bytes:
@@ -32,6 +33,11 @@ def for_key(secret: bytes) -> bytes:
     identify the client. A client with a key file is thus the same user on every node.
     """
     return pack(secret)
+
+
+def relayed(credential: bytes, host: str) -> bytes:
+    """Add the host of a gateway's client to its credential, for the audit trail. That needs log version 10."""
+    return pack([credential, host[:HOST_CHARS_MAX]])
 
 
 ROOT = pack(None)

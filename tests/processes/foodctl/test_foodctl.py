@@ -235,6 +235,30 @@ def test_history_shows_each_new_primary_and_the_length_of_the_outage() -> None:
         assert [(row["cause"], row["subjects"]) for row in rows if row["kind"] == "promotion"] == [("silent", ["n1"])]
 
 
+def test_history_shows_who_deleted_a_prefix_after_the_primary_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("food.foodctl.backups.replace_saved.mount_of_directory", lambda _: None)
+    monkeypatch.setattr("food.foodctl.backups.replace_saved.EMPTIED_AT_BOOT", ())
+    with serving(3, PORT) as cluster:
+        n1, n2, _ = cluster
+        with client(cluster) as food:
+            eventually("the log has its newest version", lambda: food.status().primary.audits)
+            food.put("app/a", "1")
+            revision = food.put("app/b", "2")
+            food.delete_all("app/")
+            n1.kill()
+            cluster.promote("n2")
+            rows = n2.foodctl("--output", "json", "history", "--all", code=0).json()
+            (row,) = (row for row in rows if row["kind"] == "act")
+            assert (row["cause"], row["keys"], row["revision"]) == ("delete_range", 2, revision) and row["host"]
+            assert rows[-1]["kind"] == "promotion" and {*rows[-1]} < {*row} and "app/" not in json.dumps(rows)
+            monkeypatch.chdir(tmp_path)  # the restore saves the current keys there
+            n2.foodctl("restore", "--yes", "--rev", row["revision"], "--prefix", "app/", code=0)
+            assert food.count("app/") == 2
+        assert f"began to restore up to 2 keys after revision {revision + 1}" in n2.foodctl("history").out
+
+
 @only_long
 def test_history_tells_a_stall_a_crash_and_a_stop_apart() -> None:
     with serving(1, PORT) as cluster:

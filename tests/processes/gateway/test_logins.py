@@ -16,6 +16,8 @@ from wsproto import ConnectionType, WSConnection, events
 
 from food.client.client import Client
 from food.client.key_file import format_key_file
+from food.conditions.acts import Act
+from food.foodctl.status.history import read_history
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.services.auth.logins import PENALTY_S
@@ -108,6 +110,21 @@ def test_a_key_file_in_the_gateways_environment_gives_clients_no_rights(
         eventually("the gateway is healthy", gateway.ready)
         assert gateway.error("kv/put", key=b"app/k") == NO_USER
         assert gateway.logged_in("root").ok("kv/put", key=b"k")
+
+
+def test_the_history_names_the_user_and_the_host_of_a_deletion(cluster, nodes, monkeypatch):
+    monkeypatch.delenv("FOOD_KEY_FILE")  # so the socket's client counts as root
+    alice = nodes["n2"].logged_in("alice")
+    with Client([cluster["n1"].socket_path]) as root:
+
+        def is_recorded():  # the gateway learns of the log's version with its next poll
+            for key in (b"app/audit/1", b"app/audit/2"):
+                alice.ok("kv/put", key=key)
+            alice.ok("kv/deleterange", key=b"app/audit/", range_end=b"app/audit0")
+            *_, last = (row for row in read_history(root, stale=False) if isinstance(row, Act))
+            return (last.user, last.host, last.keys) == ("alice", "n2", 2)
+
+        eventually("the deletion has its row", is_recorded)
 
 
 def test_user_can_access_its_keys_and_query_itself(nodes):

@@ -24,7 +24,8 @@ ROW = Event(3, "n2", "n1", "taken over", 9_000, 1_500, revision=1, subject="n1",
 @pytest.mark.parametrize("cause", Cause)
 def test_the_manual_explains_each_cause_in_its_group(cause):
     page = (ROOT / "deploy/handbook/reference/history.md").read_text()
-    text = describe_cause(ROW._replace(cause=cause, detail="no_space" if cause is Cause.UNFIT else "web"))
+    detail = {Cause.UNFIT: "no_space", Cause.RESOURCE_FAILED: "web"}.get(cause, "")
+    text = describe_cause(ROW._replace(cause=cause, detail=detail))
     before, found, _ = page.partition(f"| `{cause}` | {text} |")
     heading = [line for line in before.splitlines() if line.startswith("These ")][-1]
     assert found and ("planned" in heading, "failures" in heading) == (cause in PLANNED, cause in FAILURES)

@@ -4,8 +4,6 @@ from xml.etree import ElementTree
 
 import pytest
 
-from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
-from food.pacemaker.cib import Cib
 from food.pacemaker.demotion import demotion_reasons
 
 BEGAN_S = 1_000  # the pause
@@ -34,18 +32,6 @@ def cib(name="unused", value="", constraint="", meta="", fail_count="1"):
     )
 
 
-def food():
-    return next(one for one in Cib(cib()).resources if one.id == "food")
-
-
-def switchover():
-    return ElementTree.tostring(preference(food(), Purpose.SWITCHOVER, "n2", 60), "unicode")
-
-
-def restart(node):
-    return ElementTree.tostring(ban(food(), node, {}, 60), "unicode")
-
-
 @pytest.mark.parametrize(
     ("root", "expected"),
     [
@@ -61,7 +47,6 @@ def restart(node):
         (cib("last-failure-web#start_0", "950", fail_count="INFINITY"), ("resource_failed", "web")),
         (cib("last-failure-web#start_0", "100", fail_count="INFINITY"), None),
         (cib("last-failure-other#start_0", "995"), None),
-        (cib("last-failure-web#start_0", "995", switchover()), ("requested", "")),
         (cib("last-failure-web#start_0", "995", MOVE.format("food-clone", "n2")), ("requested", "")),
         (cib(constraint=MOVE.format("food-clone", "n2")), ("requested", "")),
         (cib(constraint=MOVE.format("food-clone", "N1")), None),
@@ -78,11 +63,8 @@ def test_the_reason_against_a_node(root, expected):
     ("constraint", "is_planned"),
     [
         ("", False),
-        (switchover(), False),
         (MOVE.format("apps", "n2"), False),
         (BAN.format("Promoted"), False),
-        (restart("n2"), False),
-        (restart("N1"), True),
         (BAN.format("Started"), True),
     ],
 )

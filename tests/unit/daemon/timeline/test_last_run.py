@@ -8,7 +8,8 @@ import pytest
 
 from food.conditions.timeline import Cause
 from food.core.raft.messages import LastRun
-from food.daemon.timeline.last_run import FILE, MARKER_FILE, LastRunFile
+from food.daemon.timeline.last_run import FAILURE_FILE, FILE, MARKER_FILE, LastRunFile
+from food.guardian.run_directory import RunDirectory
 
 
 def start(directory):
@@ -58,3 +59,13 @@ def test_a_full_disk_leaves_no_outdated_record(tmp_path, monkeypatch):
         full.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
         file.save(LastRun(Cause.STOPPED, 5_000))
     assert start(tmp_path) == LastRun()
+
+
+@pytest.mark.parametrize(("failed_after_s", "reason"), [(1, "killed by SIGKILL"), (-1, "")])
+def test_only_a_failure_since_the_last_start_is_the_exit_reason(tmp_path, failed_after_s, reason):
+    start(tmp_path)
+    RunDirectory(str(tmp_path)).write_last_failure("2027-01-10 05:00:00 killed by SIGKILL")
+    failed_s = (tmp_path / MARKER_FILE).stat().st_mtime + failed_after_s
+    os.utime(tmp_path / FAILURE_FILE, (failed_s, failed_s))
+    file = LastRunFile(tmp_path, tmp_path)
+    assert (file.on_start().end, file.exit_reason) == (Cause.CRASHED, reason)

@@ -13,9 +13,9 @@ from food.conditions.catalog import Code
 from food.conditions.timeline import FAILURE_LAG_S, ONGOING_MS, Cause, describe_cause, describe_pause, parse_attribute
 from food.core.environment import Promotability
 from food.core.failover.handover import Outlook
-from food.core.raft.messages import Append, FetchReply, PollReply
+from food.core.raft.messages import Append, ExitReason, FetchReply, PollReply
 from food.core.state.checked_rows import Unprepared
-from food.core.state.commands import TIMELINE_VERSION
+from food.core.state.commands import AUDIT_VERSION, TIMELINE_VERSION
 from food.core.two_nodes.proof import ProcessId
 from food.daemon.timeline.recorder import ANSWER_MS_MAX, ASK_AGAIN_MS, IDLE_ROWS_MAX
 from food.pacemaker.demotion import Explanation
@@ -633,3 +633,155 @@ def test_a_heartbeat_that_has_waited_for_a_stalled_successor_does_not_shorten_th
     sim.promote("n2")
     sim.run(200)
     assert abs(rows_of(sim.nodes)[-1].began_ms - demoted_ms) <= 400
+
+
+# --- Notices ---
+
+
+def announce(sim, purpose, node, lifetime_ms=60_000):
+    sim.replica("n1").local.origin_of = lambda _: (sim.now, "n1")
+    request = sim.send("n1", "notice", purpose, node, lifetime_ms)
+    sim.run(100)
+    assert sim.status(request) == 0
+
+
+def texts(sim):
+    return [*map(describe_cause, rows_of(sim.nodes))]
+
+
+@pytest.mark.parametrize(
+    ("node", "lifetime_ms", "text"),
+    [
+        ("n1", 60_000, "an operator moved the primary away from n1 (foodctl restart)"),
+        ("n2", 60_000, "Pacemaker demoted n1"),
+        ("n1", 0, "Pacemaker demoted n1"),
+    ],
+)
+def test_a_move_quotes_a_valid_notice_without_asking_pacemaker(node, lifetime_ms, text):
+    sim = paired()
+    announce(sim, "restart", node, lifetime_ms)
+    sim.run(300)
+    switch_over(sim)
+    assert texts(sim) == [text]
+    assert sim.node("n2").health.timeline.start_due_question() == ("foodctl" not in text)
+
+
+def test_a_notice_explains_only_one_change_and_no_later_fencing():
+    sim = paired()
+    announce(sim, "reinit", "n2")
+    for is_first in (True, False):
+        sim.node("n2").stop()
+        sim.flow()
+        sim.run(ANSWER_MS_MAX + 200 if is_first else 200)
+        if is_first:
+            sim.show_terminated("n1", "n2")
+            sim.run(100)
+            restart_after(sim.node("n2"), Cause.STOPPED, sim.now)
+            sim.power_on("n2", "n1")
+    assert texts(sim) == ["food was stopped on n2 (foodctl reinit)", "food was stopped on n2"]
+
+
+@pytest.mark.parametrize(("purpose", "cause"), [("freeze", "drill"), ("drill", "fenced"), ("switchover", "fenced")])
+def test_only_the_freeze_of_a_drill_explains_a_silence(purpose, cause):
+    sim = default_pair()
+    announce(sim, purpose, "n1")
+    sim.node("n1").crash()
+    sim.run(2_000)
+    sim.show_terminated("n2", "n1")
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n2", cause, "n1")]
+
+
+# --- Exit reasons ---
+
+
+@pytest.mark.parametrize("teller", ["the daemon", "its successor"])
+def test_the_row_of_a_crash_quotes_the_exit_reason_despite_a_notice(teller):
+    sim = paired()
+    announce(sim, "switchover", "n1")
+    local = sim.replica("n1").local
+    process = ProcessId("n1.1", sim.node("n1").disk.starts)
+    if teller == "the daemon":
+        sim.replica("n2").step(local.member, ExitReason(local.incarnation, "no space, at all; free some"), sim.now)
+    sim.node("n1").crash()
+    sim.run(700)
+    sim.replica("n2").peer_checks.on_result(sim.peer_check("n1")._replace(process=process, ended=True), sim.now)
+    sim.promote("n2")
+    sim.run(200)
+    if teller == "its successor":
+        restart_after(sim.node("n1"), Cause.CRASHED, 1)
+        sim.node("n1").health.timeline.services.exit_reason = "no space, at all; free some"
+        sim.run(600)
+    assert texts(sim) == ["food crashed or was killed on n1: no space at all: free some"]
+    assert parse_attribute(sim.node("n2").health.timeline.attribute) == rows_of(sim.nodes)
+
+
+# --- Refusals ---
+
+
+def refusals(sim):
+    return [row for row in rows_of(sim.nodes) if row.kind == "refusal"]
+
+
+def test_a_full_disk_keeps_its_length_and_its_cause_through_the_failover():
+    sim = default_pair()
+    began_ms = sim.now
+    sim.node("n1").low_space_until_ms = sim.now + 60_000
+    sim.node("n1").health.problems = (Code.NO_SPACE(),)
+    sim.run(3_000)
+    switch_over(sim)
+    failure = Explanation("resource_failed", "food")
+    sim.node("n2").health.timeline.on_reasons({"moved": {"n1": failure}}, sim.now)
+    sim.run(200)
+    assert summary(sim) == [("promotion", "n2", "unfit", "n1"), ("refusal", "n2", "disk_full", "n1")]
+    (row,) = refusals(sim)
+    assert abs(row.began_ms - began_ms) <= 300 and 2_600 <= row.pause_ms <= 3_300
+    assert [row.kind for row in parse_attribute(sim.node("n2").health.timeline.attribute)] == ["promotion"]
+
+
+@pytest.mark.parametrize("has_failover", [False, True])
+def test_an_unfinished_restore_has_one_row_of_its_whole_length(has_failover):
+    sim = paired()
+    begin = sim.send("n1", "replace_begin", 0, False, "a", 0, 0, 9)
+    sim.run(1_500)
+    if has_failover:
+        switch_over(sim)
+    sim.run(1_000)
+    began_ms = sim.now - 2_500 - 500 * has_failover
+    sim.send("n2" if has_failover else "n1", "replace_give_up", sim.result(begin).value)
+    sim.run(200)
+    (row,) = refusals(sim)
+    assert row.cause == "restore" and abs(row.began_ms - began_ms) <= 300 and abs(sim.now - row.resumed_ms) <= 400
+
+
+def test_a_successor_does_not_repeat_the_row_of_a_refusal_whose_end_it_has_missed():
+    sim = bootstrapped(3)
+    sim.node("n1").low_space_until_ms = sim.now + 1_500
+    sim.run(1_450)
+    for _ in range(4):
+        sim.tick()
+        sim.flow_except(source="n1", kind=PollReply)
+    sim.drop(source="n1")
+    sim.node("n1").crash()
+    sim.run(600)
+    sim.promote("n2")
+    sim.run(200)
+    assert [row.node for row in refusals(sim)] == ["n1"]
+
+
+@pytest.mark.parametrize(
+    ("version", "length_ms", "causes"),
+    [(AUDIT_VERSION, 1_500, ["quota", "certificate"]), (AUDIT_VERSION, 600, []), (AUDIT_VERSION - 1, 1_500, [])],
+)
+def test_the_quota_and_an_expired_certificate_have_a_row_each(version, length_ms, causes):
+    sim = bootstrapped(1, version)
+    tracker = sim.node("n1").health.timeline.refusals
+    sim.propose("n1", b"value")
+    sim.set_budget("n1", configured_quota=1)
+    tracker.certificate_expiry_s = 0
+    sim.run(length_ms)
+    sim.set_budget("n1", configured_quota=2**20)
+    tracker.certificate_expiry_s = 2**31
+    sim.run(200)
+    assert sorted(row.cause for row in refusals(sim)) == sorted(causes)
+    assert all(abs(row.pause_ms - length_ms) <= 200 for row in refusals(sim))

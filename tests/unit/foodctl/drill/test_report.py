@@ -12,7 +12,7 @@ from food.foodctl.drill.verdict import Journal, Setting
 from food.pacemaker.cib import Cib
 from food.pacemaker.facts.drill_result import Result, Verdict, parse_result
 from food.pacemaker.facts.model import Facts
-from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE
+from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE, stored_record
 from food.shared.wire.schema import to_wire
 
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
@@ -30,7 +30,10 @@ LIE = Journal(SETTING, 9.0, Verdict.LIED)
         (Verdict.NOT_FENCED, None, LIE, Verdict.LIED),  # a later drill is judged again while a failure stands
     ],
 )
-def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, earlier, started, journal, verdict):
+@pytest.mark.parametrize("has_older_member", [False, True])
+def test_only_the_journal_of_the_announced_drill_counts(
+    monkeypatch, earlier, started, journal, verdict, has_older_member
+):
     attributes = {RESULT_ATTRIBUTE: Result(earlier, 4).format(), STARTED_ATTRIBUTE: started}
     pairs = "".join(f'<nvpair name="{name}" value="{value}"/>' for name, value in attributes.items() if value)
     node = f'<node id="1" uname="n1"><instance_attributes>{pairs}</instance_attributes></node>'
@@ -38,8 +41,12 @@ def test_only_the_journal_of_the_announced_drill_counts(monkeypatch, earlier, st
     facts = Facts(cib, {"nodelist.local_node_pos": "0", "nodelist.node.0.name": "n1"}, (), 0.0, "")
     monkeypatch.setattr(report, "set_attribute", lambda _, name, value: attributes.update({name: value}))
     monkeypatch.setattr(report, "has_rebooted", lambda *_: True)
+    monkeypatch.setattr(report, "_may_have_older_member", lambda _: has_older_member)
     report.store_result(facts, journal, -1)
-    assert (parse_result(attributes[RESULT_ATTRIBUTE]).verdict, attributes[STARTED_ATTRIBUTE]) == (verdict, None)
+    assert (parse_result(stored_record(attributes)).verdict, attributes[STARTED_ATTRIBUTE]) == (verdict, None)
+    is_in_words = attributes[RESULT_ATTRIBUTE].endswith(verdict.text)
+    assert is_in_words == (verdict != earlier and not has_older_member)
+    assert is_in_words or parse_result(attributes[RESULT_ATTRIBUTE]).verdict is verdict
 
 
 @pytest.mark.parametrize("verdict", sorted({*Verdict} - {Verdict.PASSED}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 from xml.etree import ElementTree
 
 import pytest
@@ -11,7 +12,6 @@ from unit.foodctl.restart.model import Model
 
 from food.client.errors import Unavailable
 from food.conditions.catalog import Code
-from food.conditions.timeline import Cause
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
 from food.pacemaker.cib import Cib
 from food.pacemaker.cib_copy import set_attribute
@@ -79,39 +79,24 @@ def test_it_waits_only_briefly_for_a_target_that_falls_silent_while_it_catches_u
     assert model.point < 100
 
 
-def test_its_constraint_stays_until_a_slow_primary_has_read_it_for_the_timeline(monkeypatch):
-    model, readings = Model(monkeypatch, 2), []
-
-    def cause():
-        readings.append(bool(model.constraints))
-        return Cause.MOVED if len(readings) < 3 else Cause.REQUESTED
-
-    model.cause = cause
-    Foodctl()("switchover", "--timeout=600", code=0)
-    assert (readings, model.constraints) == ([True] * 3, {})
-
-
-def test_it_succeeds_soon_although_the_timeline_never_gets_the_cause(monkeypatch):
+def test_a_restart_announces_each_step_before_its_constraint(monkeypatch):
     model = Model(monkeypatch, 2)
-    model.cause = lambda: Cause.MOVED
-    Foodctl()("switchover", "--timeout=600", code=0)
-    assert (model.primary, model.constraints) == ("n2", {}) and model.point < 100
+    Foodctl()("restart", "--yes", code=0)
+    assert model.notices == [("restart", node, True, False) for node in ("n2", "n1", "n1")]
 
 
-@pytest.mark.parametrize("is_answered", [False, True])
-def test_it_fails_if_the_target_is_lost_while_the_timeline_is_read(monkeypatch, is_answered):
-    model = Model(monkeypatch, 3)
-    read_timeline = model._timeline
+def test_a_switchover_that_fails_withdraws_its_notice(monkeypatch):
+    model = Model(monkeypatch, 2)
+    model.action_points = 1_000
+    Foodctl()("switchover", "--timeout=60", code=OUTCOME_UNKNOWN)
+    assert model.notices == [("switchover", "n1", True, False), ("switchover", "n1", False, False)]
 
-    def lose_target(stale):
-        model.power_off("n2")
-        model.primary = "n3"
-        if not is_answered:
-            raise Unavailable("no primary has answered")
-        return read_timeline(stale)
 
-    model._timeline = lose_target
-    Foodctl()("switchover", "n2", "--timeout=60", code=OUTCOME_UNKNOWN)
+def test_it_works_although_its_notice_fails(monkeypatch):
+    model = Model(monkeypatch, 2)
+    model._run = Mock(side_effect=Unavailable("no primary has answered"))
+    Foodctl()("switchover", code=0)
+    assert model.primary == "n2" and model._run.called
 
 
 class ModelWithFollower(Model):
