@@ -3,7 +3,7 @@
 import datetime
 
 import pytest
-from cluster.nemesis.timeline import Judge, Line, Period, Row, read_lines
+from cluster.nemesis.timeline import Judge, Line, Period, Probe, Row, read_lines
 from support.etcd_history import Call, Error
 from support.etcd_model import Delete, Put, Range, Result, Txn
 
@@ -43,6 +43,25 @@ def test_a_missing_row_is_reported_for_the_pause_and_for_the_time_alone():
 def test_a_wrong_row_is_reported(change, text):
     (found,) = mismatches(TRUE | change)
     assert found.startswith("round 0: ") and text in found
+
+
+REFUSAL = {"kind": "refusal", "began_ms": 21_000, "pause_ms": 4_000, "alone_ms": 0, "cause": "quota", "subjects": []}
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({}, ""),
+        ({"pause_ms": 2_000}, "writes were refused for 3.89 s"),
+        ({"pause_ms": 6_000}, "a write was acknowledged"),
+        ({"cause": "disk_full", "subjects": ["n1"]}, "is false"),
+    ],
+)
+def test_a_refusal_needs_a_row_with_its_length_and_its_cause(change, text):
+    probes = [Probe(began, ended, 21 <= began < 25) for began, ended in WRITES]
+    periods = [Period("round 0", (5.0, 30.0), [("kill", "n1"), ("quota_full", "n1")])]
+    found = Judge([Row(TRUE), Row(TRUE | REFUSAL | change)], WRITES, periods, LINES, probes).mismatches()
+    assert [text in one for one in found] == [True] * bool(text)
 
 
 def test_a_planned_change_is_no_failure():

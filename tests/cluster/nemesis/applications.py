@@ -29,6 +29,7 @@ WRITES, PAUSE_S = 20, 0.05  # per lock term
 LAST_S = 60.0  # for the watch to reach the last event
 LOCK, FENCED, END = "applications/lock", "applications/fenced", "applications/end"
 LOCAL_WRITES = "applications/local"  # the key of local_writers.py
+FILLER_KEY = "applications/filler"  # it fills the quota
 ETCD_LOAD = "etcd-"  # the beginning of its keys
 REPEATING = "applications/", ETCD_LOAD  # these keys may get a value twice
 SHOWN_MAX = 10

@@ -17,7 +17,9 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.nemesis import neighbors, plan, service, strike
+import msgpack
+from cluster.nemesis import local_writers, neighbors, plan, service, strike
+from cluster.nemesis.applications import FILLER_KEY
 from cluster.nemesis.limits import Limit
 from cluster.nemesis.service import Limp
 from cluster.operations import CLONE, DATA, PACEMAKER, RESOURCE, Cluster
@@ -47,6 +49,7 @@ PROBE_ATTRIBUTE = "soak-probe"
 INFINITY = 1_000_000  # the fail count after a failed start
 FALSE_SCORE = "5000"  # higher than a primary's score
 DISK, FILLER, RESERVED_PART = "/var/lib/food", "/var/lib/food/filler", 8
+QUOTA_MIB = 1
 AS_DAEMON = ("setpriv", "--reuid=food", "--regid=food", "--clear-groups")  # root may lack CAP_SYS_RESOURCE
 FILE_BYTES = "1"  # file size limit for the daemon: every write to its store fails
 SLOW_SYNCS_MS = (20, 100, 200, 300, 400)  # within half of takeover_ms
@@ -210,6 +213,32 @@ class Faults:
         self.notes.append(f"{left} MiB left")
         fill = f"head -c {int(found[-1]) + 1 - left}M /dev/zero > {FILLER} || true"
         yield from self._apply_then_undo(Command(("sh", "-c", fill), node), Command(("rm", "-f", FILLER), node))
+
+    def quota_full(self, node: str, rng: random.Random) -> Fault:
+        """Set a small quota, and fill it with one key."""
+
+        def is_refused() -> bool:
+            return local_writers.ask(self.lab, node, "w", local_writers.PROBE)[0] == "no_space"
+
+        self.cluster.sh(node, f"head -c {QUOTA_MIB}M /dev/zero | tr '\\0' x | foodctl put {FILLER_KEY} -")
+        self.cluster.set_parameters(quota_mib=QUOTA_MIB)
+        self.cluster.wait(is_refused, "the quota to be reached")
+        yield
+        self.cluster.set_parameters(quota_mib="")
+        self._command("foodctl", "del", FILLER_KEY, node=node)
+        self.cluster.wait(lambda: not is_refused(), "the quota to be lifted")
+
+    def restore(self, node: str, rng: random.Random) -> Fault:
+        """Take the first step of `foodctl restore --replace`, and give it up later.
+
+        A killed foodctl could have gone on to replace the keys, whose history the load's checks follow.
+        """
+        _, (attempt, *_) = local_writers.ask(self.lab, node, "r", ["replacement"])
+        begin = msgpack.packb([0, 0, 0, "replace_begin", attempt, False, "soak", 0, 0, 1])
+        if (reply := local_writers.ask(self.lab, node, "w", begin))[0]:
+            raise LabError(f"the restore did not begin: {reply}")
+        yield
+        self._command("foodctl", "restore", "--give-up", node=node)
 
     # --- Pacemaker ---
 

@@ -16,6 +16,7 @@ class Limit(Enum):
     PACEMAKER_DECIDES = "Pacemaker stops or demotes the primary, and has no other node to promote"
     PACEMAKER_FAILS = "Pacemaker or Corosync itself fails"
     UNRELIABLE_NODE = "A node fails without falling silent"
+    REFUSAL = "The store is at its quota, or a restore is unfinished"
     SEVERAL_FAULTS = "A second fault comes before the cluster has recovered from the first"
     BUSY_MACHINE = "A node is short of processor time"
     FAILED_START = "food has failed to start on a node"

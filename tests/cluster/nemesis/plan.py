@@ -85,6 +85,8 @@ KINDS = {
     "all_off": Kind("all nodes power off", 1, victims=(PRIMARY,), excuse=SEVERAL),
     "disk_error": Kind("disk writes fail", 4, (1.0, 3.0), unseats=True),
     "disk_full": Kind("disk full", 4, (1.0, 4.0), small_disk=True, excuse=UNRELIABLE),
+    "quota_full": Kind("quota reached", 2, (2.0, 4.0), (PRIMARY,), alone=True, excuse=Limit.REFUSAL),
+    "restore": Kind("restore interrupted", 2, (2.0, 4.0), (PRIMARY,), alone=True, excuse=Limit.REFUSAL),
     "pacemaker": Kind("Pacemaker restarted", 3, unseats=True, waits=True),
     "pacemakerd": Kind("pacemakerd killed and started", 2, (0.0, 2.0), excuse=BROKEN),
     "pacemaker_part": Kind("attrd or controld killed", 3, (0.5, 1.5), excuse=BROKEN),

@@ -140,6 +140,7 @@ class Soak:
         self.keep_going = False  # after a broken promise, if the cluster has recovered
         self._samples: list[service.Sample] = []  # of this round
         self._other_writes: list[timeline.Span] = []  # acknowledged to others than food's load, in monotonic time
+        self._probes: list[timeline.Probe] = []  # in monotonic time
         self._rows: dict[tuple[int, int], timeline.Row] = {}  # of `foodctl history`, which keeps only the last ones
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
@@ -178,7 +179,7 @@ class Soak:
             self.cluster.load(*load_options, writers=writers, readers=READERS, rate=rate) as running,
             self._etcd_load(),  # its first compaction must not overtake the applications' watch
             self._applications() as observed,
-            local_writers(self.cluster.lab, self.cluster.hosts, self._other_writes),
+            local_writers(self.cluster.lab, self.cluster.hosts, self._other_writes, self._probes),
         ):
             self.history = running.path
             gaps = Gaps(Tail(running.path).lines)
@@ -557,7 +558,8 @@ class Soak:
     def _read_timeline(self) -> None:
         result = self.cluster.foodctl("--output", "json", "history", "--all", "--stale")
         for fields in json.loads(result.out) if result.code == 0 else ():
-            self._rows[fields["epoch"], fields["number"]] = timeline.Row(fields)
+            if fields["kind"] != "act":
+                self._rows[fields["epoch"], fields["number"]] = timeline.Row(fields)
 
     def _check_timeline(self, found: History) -> None:
         self._read_timeline()
@@ -569,9 +571,11 @@ class Soak:
         for node, log in product(self.cluster.hosts, (FOOD_LOG, PACEMAKER_LOG)):
             lines += timeline.read_lines(node, self.cluster.lab.path(node, log).read_text(errors="replace"))
         rows = [row for _, row in sorted(self._rows.items())]
-        checker = timeline.Judge(rows, writes, periods(self.report.rounds, offset), lines)
+        probes = [timeline.Probe(began + offset, ended + offset, refused) for began, ended, refused in self._probes]
+        checker = timeline.Judge(rows, writes, periods(self.report.rounds, offset), lines, probes)
         self.report.mismatches = checker.mismatches()
         counts = f"{checker.pause_count} pauses of over a second, {checker.alone_count} times on one disk"
+        counts += f", {checker.refusal_count} refusals"
         self.report.timeline = f"the timeline has {len(rows)} rows for {counts}"
 
     def _check_etcd(self, history: EtcdHistory) -> None:

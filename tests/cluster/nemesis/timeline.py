@@ -9,7 +9,7 @@ import bisect
 import datetime
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 
 from cluster.nemesis.plan import CUTS
@@ -42,6 +42,11 @@ PROVEN_BY: dict[str, tuple[set[str], set[str]]] = {
     Cause.RESOURCE_FAILED: (set(), set()),
     Cause.REMOVED: (set(), set()),
     Cause.ABANDONED: (set(), set()),
+    Cause.DRILL: (set(), set()),
+    Cause.DISK_FULL: ({"disk_full"}, set()),
+    Cause.QUOTA: (set(), {"quota_full"}),
+    Cause.RESTORE: (set(), {"restore"}),
+    Cause.CERTIFICATE: (set(), set()),
 }
 FAILURE = re.compile(r"Setting last-failure-\S+\[(\S+)\].* -> (?P<at>\d+)")  # the value is in whole seconds
 # The lines of the logs that show such an event, on the node that they name or else on their own.
@@ -61,6 +66,14 @@ class Line(NamedTuple):
     at: float
     node: str
     text: str
+
+
+class Probe(NamedTuple):
+    """A write that needs space, which a primary has accepted or refused."""
+
+    began: float
+    ended: float
+    is_refused: bool
 
 
 class Period(NamedTuple):
@@ -119,16 +132,25 @@ def overlap(first: Span, second: Span) -> float:
 class Judge:
     """Finds the mismatches. `writes` has the beginning and the end of each acknowledged write."""
 
-    def __init__(self, rows: Iterable[Row], writes: Iterable[Span], periods: Sequence[Period], lines: Iterable[Line]):
+    def __init__(
+        self,
+        rows: Iterable[Row],
+        writes: Iterable[Span],
+        periods: Sequence[Period],
+        lines: Iterable[Line],
+        probes: Iterable[Probe] = (),
+    ):
+        self._probes = sorted(probes)
         self._span = (periods[0].span[0], periods[-1].span[1])
         self._periods = periods
         self._rows = [row for row in rows if overlap(row.pause, self._span) >= 0]
         self._writes = sorted(writes)
         self._lines = sorted(line for line in lines if line.at >= self._span[0] - EARLIER_S)
-        self.pause_count = self.alone_count = 0  # of those that needed a row
+        self.pause_count = self.alone_count = self.refusal_count = 0  # of those that needed a row
 
     def mismatches(self) -> list[str]:
         found = [*self._pauses_without_rows(), *self._false_pauses(), *self._times_alone(), *self._false_causes()]
+        found += self._refusals_without_rows()
         return [f"{self._context(span)}: {text}" for span, text in sorted(found)]
 
     def _periods_around(self, span: Span) -> list[Period]:
@@ -152,8 +174,6 @@ class Judge:
             length = gap[1] - gap[0]
             if length <= PAUSE_MS_MIN / 1000 or overlap(gap, self._span) < length:
                 continue
-            if any(kind == "disk_full" for period in self._periods_around(gap) for kind, _ in period.faults):
-                continue  # writes are refused at once, which is no pause
             self.pause_count += 1
             covered = sum(max(0.0, overlap(row.pause, gap)) for row in self._rows)
             # A gap that is just over the limit may be a pause just below it, which needs no row.
@@ -161,10 +181,26 @@ class Judge:
                 text = f"no write for {length:.2f} s from {clock(gap[0])}, but rows cover {covered:.2f} s"
                 yield gap, f"{text}: {self._near(gap)}"
 
+    def _refusals_without_rows(self) -> Iterator[tuple[Span, str]]:
+        for is_refused, run in groupby(self._probes, key=lambda probe: probe.is_refused):
+            probes = [*run]
+            span = (probes[0].ended, probes[-1].began)
+            length = span[1] - span[0]
+            if not is_refused or length <= PAUSE_MS_MIN / 1000 + MEASURE_S:
+                continue
+            self.refusal_count += 1
+            covered = sum(max(0.0, overlap(row.pause, span)) for row in self._rows)
+            if length - covered > 2 * MEASURE_S:
+                text = f"writes were refused for {length:.2f} s from {clock(span[0])}, but rows cover {covered:.2f} s"
+                yield span, f"{text}: {self._near(span)}"
+
     def _false_pauses(self) -> Iterator[tuple[Span, str]]:
         for row in self._rows:
             began, ended = row.pause
             acknowledged = self._first_write_after(began + MEASURE_S)
+            if row.fields["cause"] in (Cause.DISK_FULL, Cause.QUOTA):  # other writes go on
+                accepted = (one.ended for one in self._probes if not one.is_refused and one.began > began + MEASURE_S)
+                acknowledged = min(accepted, default=float("inf"))
             if acknowledged < ended - MEASURE_S:
                 yield row.pause, f"a write was acknowledged at {clock(acknowledged)}, during the pause of {row}"
 
@@ -209,7 +245,7 @@ class Judge:
     def _false_causes(self) -> Iterator[tuple[Span, str]]:
         for row in self._rows:
             periods = self._periods_around(row.pause)
-            for subject in row.fields["subjects"]:
+            for subject in row.fields["subjects"] or [""] * (row.fields["kind"] == "refusal"):
                 if objection := self._objection(row, subject, periods):
                     yield row.pause, f"the cause of {row} is false: {objection}"
 
