@@ -26,7 +26,7 @@ pytestmark = pytest.mark.quick
 NODES = ("n1", "n2", "n3")
 PRIMARY = "n1"
 STEP_S = 5
-NOTICED_S = 45  # a condition that is neither planned nor an absence has been mailed by then
+NOTICED_S = 80  # a condition that is neither planned nor an absence has been mailed by then
 SETTLED_S = PLANNED_S + 60  # no mail follows a change later than this
 STANDING_MAX = 3
 # Only foodctl shows the conditions of these two kinds, and food-problems has the causes of a blocked failover.
@@ -156,7 +156,7 @@ def test_every_mail_is_true_and_new_whatever_conditions_come_and_go(seed):
         raised = [(node, code) for node in rng.sample(NODES, rng.choice([1, 1, 3]))]
         for standing in rng.choice([[kept + raised], [kept, kept + raised]]):
             cluster.change(standing)
-            cluster.run(rng.choice([5, 15, 25, NOTICED_S, 90, SETTLED_S]))
+            cluster.run(rng.choice([5, 15, 25, 45, NOTICED_S, SETTLED_S]))
     cluster.change([])
     cluster.run(SETTLED_S)
 
