@@ -32,8 +32,8 @@ from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 from food.shared.health import Writes
 
 LINE_CHARS_MAX = 72
-SUBJECT_CHARS_MAX = 200
-CAUSE_CHARS_MAX = 100  # in a subject
+SUBJECT_CHARS_MAX = 280
+CAUSE_CHARS_MAX = 150  # in a subject. An exit reason names a path before it says what is wrong
 LABEL_CHARS = 10
 CRITICAL, WARNING, RESOLVED, INFO = "CRITICAL", "WARNING", "RESOLVED", "INFO"
 STOPPED = "writes have stopped"
