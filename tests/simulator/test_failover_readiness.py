@@ -31,7 +31,8 @@ from food.foodctl.health.evaluation import OK, evaluate_status
 from food.guardian.drill_watch import drill_conditions
 from food.pacemaker.checks.finding import DANGER
 from food.pacemaker.cib import Cib
-from food.pacemaker.facts.drill_result import RESULT_ATTRIBUTE, Result, Verdict
+from food.pacemaker.facts.drill_result import Result, Verdict
+from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE
 from food.shared.wire.witness import NO_WITNESS, UNKNOWN_WITNESS, Record, pack_record
 from simulator.scripted import bootstrapped, paired
 from simulator.witness import witnessed_pair
