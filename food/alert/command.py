@@ -112,7 +112,7 @@ class Alert:
             return False
         if self._shared.read() != stored:  # the former sender has recorded a mail, and has withdrawn since
             return False
-        self._shared.write(record, view.online)
+        self._write_record(record, view)
         if mail := self._watch.next_mail(view, record, now):
             self._send_and_record(mail, view)
         if not self._watch.is_idle or not self._shared.is_delivered:  # the next alert would not know what this one sent
@@ -171,11 +171,15 @@ class Alert:
                 self._shared.end_sending(node)
         return bool(nodes)
 
+    def _write_record(self, record: Record, view: View) -> None:
+        """Store the record on this node, too. It may be the only one that is online, and may never have run food."""
+        self._shared.write(record, sorted({*view.online, self._local}))
+
     def _send_and_record(self, mail: Mail, view: View) -> None:
         if not self._failure:  # a mailer that has hung before must not hold up the other nodes
             self._shared.begin_sending()
         if self._send(mail.message):
-            self._shared.write(mail.record, view.online)
+            self._write_record(mail.record, view)
         self._shared.end_sending(self._local)
 
     def _send(self, message: Message) -> bool:
