@@ -275,7 +275,7 @@ class GuardianClient:
                 "changed" if any(condition.code is Code.SECRET_CHANGED for condition in self._conditions) else None
             )
             attributes = {f"{self._resource_name}-{name}": value for name, value in texts.items()}
-            for name in (ATTRIBUTE, VISIBLE_ATTRIBUTE):
+            for name in sorted({timeline_name, VISIBLE_ATTRIBUTE}):  # the guardian of 0.11 refuses the hidden one
                 attributes[name.format(resource=self._resource_name)] = current.get(name) or None
             self._pipe.request(attributes=attributes, will=exit_attributes)
 

@@ -629,7 +629,7 @@ def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_on
     assert outside.scores() == [10] and outside.request("monitor")[0]["rc"] == 0
     outside.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     names = [f"other-{name}" for name in ("store", "state", "problems", "health", "writes", "keys", "secret")]
-    assert list(outside.orders("attributes")[0]) == [*names, "#other-timeline", "other-timeline"]
+    assert list(outside.orders("attributes")[0]) == [*names, "other-timeline"]
 
 
 def test_readopted_node_requests_score_and_attributes_again(outside: Node) -> None:
