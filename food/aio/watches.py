@@ -330,7 +330,7 @@ class Mirror(Generic[T]):
             return
         try:
             decoded = self._decode(value)
-        except Exception as cause:
+        except Exception as cause:  # the application's own function; reads raise this until the key is corrected
             text = f"mirror: decode has raised {type(cause).__name__} for the key {display_text(key)!r}"
             self._undecodable[name] = ValueError(f"{text}: correct or delete that key")
             self._undecodable[name].__cause__ = cause

@@ -47,7 +47,7 @@ class Teller(threading.Thread):
                 self.food.transact(partial(self.transfer, *accounts))
                 self.transfers += 1
                 self.tries_max = max(self.tries_max, self.tries - before)
-        except Exception:
+        except Exception:  # a thread cannot fail the test, so the test checks this list
             self.errors.append(traceback.format_exc())
 
 

@@ -108,6 +108,7 @@ def test_the_example_of_a_test_passes(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, env=environment, check=True)
 
 
+# Each `type: ignore` marks a mistake that mypy must find: with --strict, a needless one is an error.
 TYPED = """
 import json, pathlib
 from typing import assert_type
