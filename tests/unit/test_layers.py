@@ -280,7 +280,7 @@ def test_no_test_file_is_imported() -> None:
 
 def test_cryptography_is_loaded_only_to_read_a_certificate() -> None:
     """It costs 11 MiB and 60 ms. The agent and the guardian cannot reach it at all."""
-    assert importing("cryptography") == ["shared.security.x509"]
+    assert importing("cryptography") == ["shared.security.authority", "shared.security.x509"]
     for entry_point in ("food.guardian.__main__", "food.pacemaker.__main__"):
         assert "food.shared.security.x509" not in reachable(entry_point)
     for path in (ROOT / "agent/food", *(ROOT / "agent").glob("*.py")):
