@@ -66,10 +66,11 @@ class HealthSummary:
     def _lasting_ms(self, conclusion: Condition) -> int:
         """Return how long a conclusion must have held to be shown.
 
-        It does not wait if another stage of its problem is shown, or a node would look healthy just when its
-        certificate has expired.
+        It does not wait if another stage of its problem is shown. Otherwise a node would look healthy just when its
+        certificate has expired, and a new primary with a full disk would seem to accept all writes.
         """
-        is_shown = any(Code.parse(code).whole is conclusion.code.whole for code in self.codes.split())
+        stages = [*map(Code.parse, self.codes.split()), *(condition.code for condition in self._conditions)]
+        is_shown = any(code.whole is conclusion.code.whole for code in stages)
         return 0 if is_shown else LASTING_MS[conclusion.severity]
 
     def _draw_conclusions(self, status: NodeStatus, is_primary: bool, now_ms: int) -> list[Condition]:

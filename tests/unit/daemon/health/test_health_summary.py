@@ -190,6 +190,15 @@ def test_an_expiry_replaces_its_warning_at_once(cluster, monkeypatch):
     assert [level for _, level in cluster.primary.writes] == ["ok", "warning", "critical"]
 
 
+@pytest.mark.parametrize("fill", [lambda c: fill_disk(c.primary), lambda c: fill_store(c, 100)], ids=["disk", "quota"])
+def test_a_primary_that_refuses_growth_never_publishes_less_than_that(cluster, fill):
+    """After an outage, the alert would otherwise mail that it is resolved."""
+    earlier = len(cluster.primary.writes)
+    fill(cluster)
+    cluster.run(WRITTEN_MS + 1_000)
+    assert {level for _, level in cluster.primary.writes[earlier:]} == {"critical"} == {cluster.agreed_level()}
+
+
 def test_a_primary_without_a_majority_publishes_that_writes_have_stopped(cluster):
     assert [node.service for node in cluster.nodes.values()] == [Writes.ACCEPTED, Writes.ELSEWHERE, Writes.ELSEWHERE]
     for name in ("n2", "n3"):
