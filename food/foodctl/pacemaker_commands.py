@@ -1,4 +1,4 @@
-"""The arguments of `foodctl setup`, `doctor`, `switchover`, `restart` and `reinit`.
+"""The arguments of `foodctl witness`, `setup`, `doctor`, `switchover`, `restart` and `reinit`.
 
 They are apart from the commands' code, which is slow to load, and so is imported only by the command that runs.
 """
@@ -11,9 +11,23 @@ from food.foodctl.arguments import Commands, duration
 from food.foodctl.interface import REINIT_S, RESTART_S, SETUP_S
 from food.pacemaker.facts.limits import FENCE_S_MAX
 from food.shared.empty_arguments import not_empty
+from food.shared.security.witness_file import DEFAULT_PATH
 
 
 def add_setup(commands: Commands) -> None:
+    witness = commands.add(
+        "witness",
+        _witness,
+        "Gives this node access to its witness. It reads the output of `food witness add` from a prompt or standard "
+        "input, tries the witness, and writes the witness file. It asks before it replaces another witness's file. "
+        "Run it as root on both nodes.",
+        refused=("--endpoints", "--key-file"),
+        on_node=True,
+    )
+    witness.add_argument(
+        "--to", type=not_empty, default=DEFAULT_PATH, metavar="FILE", help="the file to write (default: %(default)s)"
+    )
+    witness.add_argument("--yes", action="store_true", help="replace another witness's file without asking")
     setup = commands.add(
         "setup",
         _setup,
@@ -118,6 +132,12 @@ def add_commands(commands: Commands) -> None:
         help="continue even if the store may hold writes that the primary lacks; they then remain only in its files",
     )
     reinit.add_argument("--yes", action="store_true", help="do not ask before other resources stop with food")
+
+
+def _witness(options: argparse.Namespace) -> int:
+    from food.foodctl.setup.witness_command import do_witness
+
+    return do_witness(options)
 
 
 def _setup(options: argparse.Namespace) -> int:

@@ -16,7 +16,8 @@ from food.shared.empty_arguments import named_path
 from food.shared.files.private_output import make_stdout_private
 from food.shared.logger import escape_control_chars
 from food.shared.parameters import Integer, numeric_address
-from food.shared.security.witness_file import DEFAULT_PATH, WitnessFile, describe_ambiguous_host, split_address
+from food.shared.security.witness_file import WitnessFile, describe_ambiguous_host, split_address
+from food.shared.security.witness_line import format_line
 from food.witness import clusters, server
 from food.witness.directory import Directory
 
@@ -25,20 +26,25 @@ PORT = 10_001  # the port of food's clients, which the firewalld service food-cl
 PORTS = Integer(server.CLIENT_PORT_OFFSET + 1, 65_535)
 TIMEOUT_S = 30.0
 COLUMNS = ("NAME", "WITNESS ID", "CLUSTER ID", "MEMBERSHIP", "COMMIT INDEX", "CLAIMED BY", "LAST CONTACT")
-NEXT_STEP = f"Then run `foodctl setup` on one node. If the clone exists already, add witness={DEFAULT_PATH}."
+ADD_HELP = (
+    "Add a cluster unless it exists, and print the line that `foodctl witness` asks for on its nodes. If the output is"
+    " not a terminal, print the nodes' witness file instead."
+)
+LINE_ADVICE = "The line holds a secret key. On each node, run `foodctl witness` as root, and paste it at the prompt."
+FILE_ADVICE = "The output holds a secret key. On each node, run `foodctl witness` as root with it as standard input."
 
 
 def parser() -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog="food witness",
         description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/witness.md).",
-        epilog="Example: food witness add shop1 --address witness.example > shop1.witness",
+        epilog="Example: food witness add shop1 --address witness.example",
         allow_abbrev=False,
     )
     commands = result.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, run, text in (
         ("serve", _serve, "Run the witness. DIR is created if it does not exist."),
-        ("add", _add, "Add a cluster, and print its witness file. For an existing cluster, only print the file again."),
+        ("add", _add, ADD_HELP),
         ("list", _list, "Show each cluster's record, and when one of its nodes last called."),
         ("remove", _remove, "Remove a cluster. If it still uses this witness, it can no longer fail over."),
     ):
@@ -84,28 +90,16 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
     with _connect(directory) as client:
         added = clusters.add(client, directory, args.name)
         port = port or _listening_port(client)
-    print(WitnessFile(added.witness, host, port, added.keys).format(), end="", flush=True)
+    file = WitnessFile(added.witness, host, port, added.keys)
+    print(f"{format_line(file)}\n" if sys.stdout.isatty() else file.format(), end="", flush=True)
     if not added.is_new:
         print(
-            f"food witness: the name {args.name} is in use, and this is that cluster's file. Do not install it on"
-            " another cluster: add that one under a new name",
+            f"food witness: the name {args.name} is in use, and this is that cluster's key. Give it only to that"
+            " cluster's nodes, and add any other cluster under a new name",
             file=sys.stderr,
         )
     elif sys.stderr.isatty():
-        print(_installation_advice(), file=sys.stderr)
-
-
-def _installation_advice() -> str:
-    """Return how to install the printed file on the nodes, without its key in any command line or shell history."""
-    if sys.stdout.isatty():
-        return (
-            "\nOn each of the two nodes, run this as root, paste the lines above, and press Ctrl-D:\n"
-            f"  install -D -m 0600 /dev/stdin {DEFAULT_PATH}\n{NEXT_STEP}"
-        )
-    return (
-        "The file holds a secret key. Copy it to each of the two nodes, and run this there as root:\n"
-        f"  install -D -m 0600 FILE {DEFAULT_PATH}\n{NEXT_STEP}"
-    )
+        print(LINE_ADVICE if sys.stdout.isatty() else FILE_ADVICE, file=sys.stderr)
 
 
 def _list(directory: Directory, args: argparse.Namespace) -> None:
@@ -141,7 +135,7 @@ def _connect(directory: Directory) -> Client:
     if directory.path.is_dir() and not os.access(directory.path, os.X_OK):
         raise PermissionError(f"{directory.path} belongs to another user: run this command as that user, or as root")
     if not is_listening(str(directory.client_socket)):
-        remedy = f"start it with `systemctl start food-witness`, or with `food witness serve {directory.path}`"
+        remedy = f"start it with `systemctl enable --now food-witness`, or with `food witness serve {directory.path}`"
         raise Unavailable(f"no witness is running in {directory.path}: {remedy}")
     return Client._for_target(Target([str(directory.client_socket)]), TIMEOUT_S)
 

@@ -14,7 +14,7 @@ AT_THE_START = {
     "daemon/fence_gate_command.py": {"main"},
     "daemon/storage/checks.py": {"check_start"},  # the daemon starts a new scrubber process for this check
     "foodctl/__main__.py": {"_import_and_run"},
-    "foodctl/pacemaker_commands.py": {"_doctor", "_reinit", "_restart", "_setup", "_switchover"},
+    "foodctl/pacemaker_commands.py": {"_doctor", "_reinit", "_restart", "_setup", "_switchover", "_witness"},
     "foodctl/coordination.py": {"_run_command"},
     "foodctl/drill/arguments.py": {"_drill"},
     "foodctl/status/collect.py": {"collect"},

@@ -3,6 +3,7 @@
 Begin with command.py. defaults.py chooses a new clone's parameters. plan.py, fencing_delay.py, gate.py and mail.py
 derive the changes from the `Facts`. planner.py tries them on a copy of the CIB (draft.py), and has the scheduler
 simulate the result. refusals.py then runs the doctor's checks on that copy and on this host.
+witness_command.py is `foodctl witness`, the step before.
 
 Invariants:
 - A plan changes the cluster's configuration atomically, and only if that is still the one that the plan was made from.

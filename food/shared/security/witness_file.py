@@ -18,7 +18,7 @@ HOST_CHARS_MAX = 254
 ADDRESSES_MAX = 8  # of one host name
 NAMES = ("witness-id", "address", "server-public", "client-secret")
 SKIP_WITNESS_VARIABLE = "FOOD_SKIP_WITNESS_FILE"  # if it is set, the agent's validate-all does not read the file
-HINT = "copy it from a node that has it, or create it for all nodes with `food witness add` on the witness's host"
+HINT = "run `food witness add` on the witness's host, and paste its line into `foodctl witness` on each node"
 
 
 class WitnessFile:

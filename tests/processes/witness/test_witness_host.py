@@ -88,6 +88,13 @@ def is_listening(port):
 
 
 @only_long
+def test_a_witness_without_clusters_admits_nobody(host):
+    keys = host.directory.cluster_keys("ab" * 8)  # even with the witness's public key
+    with Caller(WitnessFile("ab" * 8, ADDRESS, PORT, keys)) as call:
+        fails_with(call, witness_link.KEY_REFUSED)
+
+
+@only_long
 def test_the_listing_shows_the_records_and_a_removed_cluster_is_refused(host):
     first, _ = host.add("a", "b")
     with Caller(first) as call:
@@ -198,9 +205,9 @@ def test_only_a_terminal_gets_advice_on_how_to_install_the_file_and_only_for_a_n
         assert host.run("add", "a", "--address", ADDRESS, stderr=stderr).stdout == quiet.stdout
         new = host.run("add", "b", "--address", ADDRESS, stderr=stderr)
         advice = b""
-        while b"foodctl setup" not in advice:
+        while b"standard input" not in advice:
             advice += shown.read(4096)
-    assert advice.count(b"the name a is in use") == advice.count(b"install -D -m 0600 FILE /etc/food/witness") == 1
+    assert advice.count(b"the name a is in use") == advice.count(b"`foodctl witness`") == 1
     assert b"name b" not in advice and new.stdout.split()[-1].encode() not in advice
 
 

@@ -1,0 +1,93 @@
+"""The command `foodctl witness`: read the output of `food witness add`, try the witness, and write the witness file.
+
+Invariant: the file is replaced only with one that works, and another witness's file only with the operator's consent.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import select
+import sys
+import termios
+import tty
+
+from food.client.errors import Refused
+from food.foodctl.interface import confirm, print_result, standard_input
+from food.foodctl.messages import warn
+from food.foodctl.setup.witness import fetch_record
+from food.shared.files.durable import replace_file, sync_parent
+from food.shared.files.text_file import decode_text
+from food.shared.security.encryption_keys import KeyUnusable
+from food.shared.security.witness_file import DEFAULT_PATH, FILE_BYTES_MAX, WitnessFile, read_witness_file
+from food.shared.security.witness_line import parse_line
+
+PASTE_PAUSE_S = 0.5  # a line break that is followed by more input within this time is part of a paste
+CTRL_D = b"\x04"
+
+
+def do_witness(options: argparse.Namespace) -> int:
+    path = os.path.abspath(options.to)
+    if path == DEFAULT_PATH and os.geteuid() != 0:
+        raise Refused(f"only root can write {path}: run `sudo foodctl witness` on a node")
+    file = _read_input()
+    fetch_record(file, "the pasted line")
+    if other := _describe_other_file(path, file):
+        warn(other)
+        confirm(options, f"Replace it with the file of the witness {file.id} at {file.address}?")
+    target = os.path.realpath(path)
+    os.makedirs(os.path.dirname(target), 0o755, exist_ok=True)
+    sync_parent(os.path.dirname(target))
+    replace_file(target, file.format().encode(), 0o600, f"{target}.{os.getpid()}.new")
+    lines = [
+        f"The witness at {file.address} answers. Wrote {path}.",
+        f"Once both nodes have it, run `foodctl setup` on one. If the clone exists already, add witness={path}",
+    ]
+    print_result(options, lines, {"file": path, "witness": file.id, "address": file.address})
+    return 0
+
+
+def _read_input() -> WitnessFile:
+    """Read the line, or the witness file that `food witness add` prints into a pipe. Raise ValueError."""
+    stream = standard_input()
+    data = _read_paste(stream.fileno()) if stream.isatty() else stream.read(FILE_BYTES_MAX)
+    try:
+        text = decode_text(data, strict=False)
+        file = WitnessFile.parse(text) if "witness-id" in text.split() else parse_line(text)
+        if file.ambiguity:
+            raise ValueError(file.ambiguity)
+    except ValueError as error:
+        remedy = "Copy the whole output of `food witness add`, which you can run again with the same name"
+        raise ValueError(f"nothing was changed: the input is invalid: {error}. {remedy}") from None
+    return file
+
+
+def _read_paste(terminal: int) -> bytes:
+    """Prompt for a text, and read it without an echo.
+
+    getpass would stop at the first line break of a wrapped line, and leave the rest of the key to the shell.
+    """
+    settings = termios.tcgetattr(terminal)
+    data = b""
+    try:
+        tty.setcbreak(terminal, termios.TCSANOW)
+        print("Paste the line from `food witness add` (it is not shown): ", end="", file=sys.stderr, flush=True)
+        while len(data) < FILE_BYTES_MAX and CTRL_D not in data:
+            if data.endswith((b"\n", b"\r")) and not select.select([terminal], [], [], PASTE_PAUSE_S)[0]:
+                break
+            data += os.read(terminal, FILE_BYTES_MAX) or CTRL_D
+    finally:
+        termios.tcsetattr(terminal, termios.TCSAFLUSH, settings)
+        print(file=sys.stderr)
+    return data
+
+
+def _describe_other_file(path: str, new: WitnessFile) -> str:
+    """Describe the file at `path`, unless there is none, or it has the same witness ID and so the same record."""
+    if not os.path.exists(path):
+        return ""
+    try:
+        old = read_witness_file(path, may_be_ambiguous=True, hint="it may be another witness's")
+    except KeyUnusable as error:
+        return str(error)
+    return "" if old.id == new.id else f"{path} is the file of another witness or cluster: {old.id} at {old.address}"
