@@ -10,7 +10,7 @@ INTRODUCTION = """\
 `foodctl doctor` prints each problem that it finds as a *finding*, with a level, a name and a remedy. A *danger* is an
 outage, or something that endangers data or failover, and makes the doctor exit with 1. A *warning* or a *note* does
 not change the exit code. The same finding can have different levels in different clusters. What matters most is
-whether food has exactly [two members](../concepts/two-nodes.md).
+whether food has exactly [two members](../concepts/how-it-works.md#two-nodes).
 """
 NODE_NEEDS = """\
 ## What a node needs
@@ -73,7 +73,7 @@ omits those that are zero.
 | `silence` | The silence before a takeover: 0.15 s plus a quarter of `takeover_ms`, and at least 0.4 s. |
 | `takeover` | 0.1 s from the end of that silence to the first acknowledged write. |
 
-The silence is [longer](../concepts/failover.md#the-takeover) if the node only hangs, or while a node or the witness
+The silence is [longer](../concepts/how-it-works.md#the-takeover) if the node only hangs, or while a node or the witness
 runs 0.11.0. The doctor does not know the witness's version.
 """
 

@@ -10,10 +10,11 @@ from generators.subcommands import arguments, commands, option_names, subcommand
 
 INTRODUCTION = """\
 `foodctl` reads and writes keys, and administers the cluster. It needs no settings on a cluster node, or on a machine
-that runs `food dev`. Elsewhere, it needs [endpoints and a key file](../guides/connect.md).
+that runs `food dev`. Elsewhere, it needs [endpoints and a key file](../guides/applications.md#connect-a-client).
 
 `foodctl COMMAND --help` and `man foodctl` show the same texts, with more examples.
-[Use food from a shell script](../guides/shell.md) is the introduction, and describes the JSON output.
+[Use food from a shell script](../guides/applications.md#use-food-from-a-shell-script) is the introduction, and
+describes the JSON output.
 """
 # A longer help text that an earlier command has, too, is replaced with a link to that command.
 REPEATED_CHARS_MAX = 75

@@ -18,7 +18,8 @@ from generators import markdown
 
 INTRODUCTION = """\
 This page describes the blocking client, `food.Client`. The asyncio client, `food.aio.Client`, has the same methods:
-use them with `await`, `async with` and `async for`. [Use food from Python](../guides/python.md) is the introduction.
+use them with `await`, `async with` and `async for`.
+[Use food from Python](../guides/applications.md#use-food-from-python) is the introduction.
 
 Import the client, the conditions, the operations, the types of the results and the exceptions from `food`. The asyncio
 client has its own `Lease`, `Term`, `Locking`, `Queue`, `Job`, `Watch`, `Mirror`, `Transaction` and `Export`, in
@@ -69,16 +70,16 @@ INTERNAL = {
 }
 # A guide has a fuller example of these methods, so the page links to it instead of repeating the docstring's.
 GUIDE_EXAMPLES = {
-    "put": "python.md#read-and-write-keys",
-    "items": "python.md#list-keys",
-    "range": "python.md#list-keys",
-    "watch": "python.md#watch-for-changes",
-    "mirror": "python.md#keep-a-local-copy-of-keys",
-    "transact": "python.md#read-modify-and-write",
-    "lease": "python.md#let-a-key-expire",
-    "queue": "python.md#run-a-work-queue",
-    "lock": "locks.md#take-a-lock-in-python",
-    "elect": "locks.md#elect-a-leader-in-python",
+    "put": "applications.md#read-and-write-keys",
+    "items": "applications.md#list-keys",
+    "range": "applications.md#list-keys",
+    "watch": "applications.md#watch-for-changes",
+    "mirror": "applications.md#keep-a-local-copy-of-keys",
+    "transact": "applications.md#read-modify-and-write",
+    "lease": "applications.md#let-a-key-expire",
+    "queue": "applications.md#run-a-work-queue",
+    "lock": "applications.md#take-a-lock-in-python",
+    "elect": "applications.md#elect-a-leader-in-python",
 }
 # A section of a docstring in Google's style: its title, and its indented body.
 DOCSTRING_SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises|Example):\n((?:(?: {4}.*)?\n)*)", re.M)

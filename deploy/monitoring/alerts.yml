@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A write to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average."
-          remedy: "Look for a failing disk, or for other programs that write to it: see handbook/guides/slow-hardware.md."
+          remedy: "Look for a failing disk, or for other programs that write to it: see handbook/guides/monitoring.md#deal-with-a-slow-disk-or-network."
 
       - alert: FoodSlowLink
         expr: max by (job, cluster, node) (food_trouble{kind="slow_link"}) == 1
@@ -175,7 +175,7 @@ groups:
             {{- range printf "max by (why) (food_trouble{kind='slow_link', job=%q, cluster=%q, node=%q})" $labels.job $labels.cluster $labels.node | query }}
             {{ .Labels.why }}.
             {{- end }}
-          remedy: "Look for packet loss or a saturated link: see handbook/guides/slow-hardware.md."
+          remedy: "Look for packet loss or a saturated link: see handbook/guides/monitoring.md#deal-with-a-slow-disk-or-network."
 
       - alert: FoodSlowCommits
         expr: histogram_quantile(0.99, rate(food_commit_duration_seconds_bucket[5m])) > 0.5

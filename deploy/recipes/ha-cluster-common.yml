@@ -1,5 +1,6 @@
 # Variables for Ansible's `ha_cluster` system role: food's parameters, the fence gate and its fencing levels. Use them
-# together with ha-cluster-pcs.yml or ha-cluster-crmsh.yml, as ../handbook/guides/ansible.md describes.
+# together with ha-cluster-pcs.yml or ha-cluster-crmsh.yml, as ../handbook/guides/install.md#install-with-ansible
+# describes.
 #
 # They are for the nodes n1 and n2 with a witness, and the fence devices fence-n1 and fence-n2. Replace the numbers with
 # those that `foodctl setup` has set in your cluster, and add food's other parameters.

@@ -1,5 +1,5 @@
 // A client for food's wire protocol in Node.js. It follows the primary through failovers, and never executes a write
-// twice. Your own code goes into `main`. See ../handbook/guides/nodejs.md.
+// twice. Your own code goes into `main`. See ../handbook/guides/applications.md#use-food-from-nodejs.
 //
 //   npm install zeromq @msgpack/msgpack
 //   node nodejs-client.js food.key n1:10001 n2:10001

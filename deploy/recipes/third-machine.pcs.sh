@@ -1,4 +1,5 @@
-# Two servers and a small third machine, here n3, without a fence device: see ../handbook/guides/third-machine.md.
+# Two servers and a small third machine, here n3, without a fence device: see
+# ../handbook/guides/layouts.md#set-up-two-servers-and-a-small-third-machine.
 # sbd must run on all three, with their watchdogs. Paste the lines on one node once the clone exists.
 #
 # The first line lets Pacemaker consider a lost node fenced after twice SBD_WATCHDOG_TIMEOUT.

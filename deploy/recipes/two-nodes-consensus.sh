@@ -1,7 +1,7 @@
 #!/bin/sh
 # Shortens Corosync's consensus timeout to 600 ms, or restores the default. THE SHORT TIMEOUT IS NOT RECOMMENDED: one of
 # two nodes takes over 3 s sooner, but a shorter network outage or stall gets a node fenced. To limit that, `set` also
-# makes knet bring a link back up sooner. See ../handbook/guides/plain-pair.md.
+# makes knet bring a link back up sooner. See ../handbook/guides/layouts.md#set-up-two-servers-without-a-witness.
 #
 # The script works with pcs, with crmsh and with a hand-edited corosync.conf, and needs no pcsd.
 #

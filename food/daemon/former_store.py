@@ -47,7 +47,8 @@ class FormerStore:
             cause = f"see {quarantined}/why" if quarantined else f"a file in {directory} was deleted or cut short"
             raise StoreBroken(
                 f"the witness has lost its records ({cause}). Do not restore them: move the witness's"
-                " directory away, start it again, and give each cluster a new file (handbook/guides/witness.md)"
+                " directory away, start it again, and give each cluster a new file"
+                " (handbook/guides/members.md#manage-the-witness)"
             )
         self.set_aside = str(quarantined or "")
         self._had_own_store = recorded or has_vanished

@@ -37,7 +37,8 @@ FILE_ADVICE = "The output holds a secret key. On each node, run `foodctl witness
 def parser() -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog="food witness",
-        description="Run a witness for two-node clusters, and manage its clusters (handbook/guides/witness.md).",
+        description="Run a witness for two-node clusters, and manage its clusters"
+        " (handbook/guides/members.md#manage-the-witness).",
         epilog="Example: food witness add shop1 --address witness.example",
         allow_abbrev=False,
     )

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures start time and memory use of large stores, for concepts/memory.md. Uses real daemons on loopback.
+"""Measures start time and memory use of large stores, for guides/configure.md. Uses real daemons on loopback.
 
 tests/bench/scale.py [start|memory …] [--keys N] [--value-bytes N] [--clients N]
 

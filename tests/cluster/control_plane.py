@@ -21,11 +21,10 @@ from cluster.operations import Cluster
 from cluster.recipes import RECIPES, VIP
 from lab import layout
 from lab.cluster import ENVIRONMENT
+from support import handbook
 from support.kubernetes_api import NO_ANSWER, Api, Refused, collection
 from support.kubernetes_programs import CONTROLLER_MANAGER, SCHEDULER
-from support.paths import ROOT
 
-PAGE = ROOT / "deploy" / "handbook" / "guides" / "kubernetes.md"
 DOCUMENTED_SUBNET = "192.0.2"
 API_PORT = 6443
 TIMEOUT_S = 300.0  # an API server needs 10 s of CPU time before it serves, which takes long on a busy machine
@@ -43,9 +42,9 @@ APPENDED = {
 Step = list[tuple[str, str]]  # the commands of a code block, each with its node
 
 
-def steps(heading: str, page: str = PAGE.name) -> list[Step]:
+def steps(heading: str, page: str = "kubernetes.md") -> list[Step]:
     """Return the code blocks of a section of a guide."""
-    section = PAGE.with_name(page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = handbook.section(f"guides/{page}", heading)
     blocks = re.findall(r"```\n(.*?)```", section, re.S)
     assert blocks, f"the page has no commands under {heading!r}"
     return [re.findall(r"^ *(n[12])# (.*)$", block, re.M) for block in blocks]

@@ -8,6 +8,7 @@ from pathlib import Path
 from cluster.operations import Cluster
 from lab import layout
 from lab.clone import COMMAND_S
+from support.handbook import section_of
 
 PROMPT = "n1# "
 
@@ -24,7 +25,7 @@ class Reader:
         self.cluster, self.checkout = cluster, checkout
 
     def follow(self, page: str, heading: str) -> None:
-        """Run the code blocks below a second-level heading. `page` is a path from the repository's root."""
+        """Run the code blocks below a heading. `page` is a path from the repository's root."""
         blocks = code_blocks((self.checkout / page).read_text(), heading)
         assert blocks, f"{page} has no commands below {heading}"
         for before, code in ((before, code) for before, language, code in blocks if language != "python"):
@@ -61,7 +62,7 @@ class Reader:
 
 def code_blocks(text: str, heading: str) -> list[tuple[str, str, str]]:
     """Return (preceding line of text, language, code) for each code block of a section, also inside list items."""
-    section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = section_of(text, heading)
     found = re.findall(r"([^\n]*)\n+ *```(\w*)\n(.*?)\n( *)```", section, re.S)
     return [(before, language, re.sub(f"(?m)^{indent}", "", code)) for before, language, code, indent in found]
 

@@ -17,7 +17,7 @@ from cluster.monitoring import conditions, wait_check, wait_condition
 from cluster.operations import RESOURCE, Cluster
 from cluster.outside import HOME, Units
 from lab import packages
-from support import replace_clients
+from support import handbook, replace_clients
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 
@@ -62,8 +62,8 @@ def lose_all_stores_and_bootstrap(cluster: Cluster, node: str) -> None:
 
 def shell_blocks(guide: str, heading: str) -> list[str]:
     """Return the shell code blocks of a section of a guide."""
-    section = (ROOT / "deploy/handbook/guides" / guide).read_text().partition(f"\n## {heading}\n")[2]
-    return [*map(textwrap.dedent, re.findall(r"```sh\n(.*?) *```", section.partition("\n## ")[0], re.S))]
+    section = handbook.section(f"guides/{guide}", heading)
+    return [*map(textwrap.dedent, re.findall(r"```sh\n(.*?) *```", section, re.S))]
 
 
 def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
@@ -144,7 +144,7 @@ def test_the_timer_uploads_with_rclone_and_another_node_restores_from_there(sett
     """The guides' commands run as they are, with a directory outside the nodes as the remote storage."""
     lab, (node, other) = settled.lab, settled.backups()
     add_encryption, install_and_try = shell_blocks("backup.md", "Copy backups off the machine")
-    (download,) = shell_blocks("restore.md", "Download a backup")
+    (download,) = shell_blocks("backup.md", "Download a backup")
     timer, directory, home = "food-backup@food.timer", "/var/backups/food", HOME["XDG_RUNTIME_DIR"]
     configuration, downloaded = "/etc/food/rclone.conf", settled.directory / "downloaded"
     storage = settled.directory / "storage"

@@ -9,8 +9,8 @@ import re
 
 import pytest
 from cluster.operations import AGENT, PACEMAKER_LOG, RESOURCE
+from support import handbook
 from support.marks import only_long
-from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -24,7 +24,7 @@ exec {AGENT}.real "$@"
 
 def test_the_advised_cleanup_waits_for_a_start_that_is_about_to_begin(settled_pair):
     pair, (backup,) = settled_pair, settled_pair.backups()
-    page = (ROOT / "deploy/handbook/guides/outage.md").read_text()
+    page = handbook.section("guides/outage.md", "Find the cause")
     (command,) = re.findall(r"^ *(crm_resource .*--cleanup.*)", page, re.M)
     mark, daemon = pair.mark(), pair.daemon(backup)
     pair.sh(backup, "install -d -o hacluster /run/slow")

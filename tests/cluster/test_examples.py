@@ -8,6 +8,7 @@ import re
 import pytest
 from cluster.operations import Cluster
 from lab import packages
+from support import handbook
 from support.marks import only_long
 from support.paths import ROOT
 
@@ -31,18 +32,17 @@ def work():
 
 def example(guide: str, heading: str) -> str:
     """Return the Python example under a heading of one of the handbook's guides."""
-    page = (ROOT / "deploy/handbook/guides" / guide).read_text()
-    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = handbook.section(f"guides/{guide}", heading)
     (text,) = re.findall(r"```python\n(.*?)```", section, re.S)
     return str(text)
 
 
 @only_long
 def test_the_callers_see_no_error(settled: Cluster) -> None:
-    leading = example("locks.md", "Elect a leader in Python")
+    leading = example("applications.md", "Elect a leader in Python")
     assert "term.wait(60)" in leading
     leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.1)")
-    following = example("python.md", "Keep a local copy of keys")
+    following = example("applications.md", "Keep a local copy of keys")
     endpoints = ",".join(f"{settled.lab.address(node)}:{settled.client_port}" for node in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
     seen, errors = settled.directory / "settings.txt", settled.directory / "errors.txt"

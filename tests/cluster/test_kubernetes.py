@@ -536,7 +536,7 @@ def test_a_cluster_moves_in_from_its_own_etcd_while_its_pods_serve(plane: Contro
 
 def test_without_a_witness_the_doctors_timeouts_outlast_the_fencing(plane: ControlPlane, figures) -> None:
     plane.type("n1", "foodctl setup witness= takeover_ms=")
-    printed = plane.follow(*steps("Give clients longer timeouts", "plain-pair.md"))
+    printed = plane.follow(*steps("Give clients longer timeouts", "layouts.md"))
     options = re.findall(r"- (\{name: leader-elect.*)", printed)
     (lease_s,) = re.findall(r"lease-duration, value: (\d+)s", printed)
     grace = f"{{name: node-monitor-grace-period, value: {lease_s}s}}"

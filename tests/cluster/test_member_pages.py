@@ -1,4 +1,4 @@
-"""Follows members.md and outside-pacemaker.md on the recommended setup, with the commands as they are printed.
+"""Follows members.md and install.md on the recommended setup, with the commands as they are printed.
 
 The tests share one cluster, and each continues where the one before has left it: the pair gets a third node, is started
 by systemd for a while, becomes a pair again, and is renamed. The lab has no pcsd, so it changes Corosync's node list
@@ -19,16 +19,16 @@ from cluster.page_reader import code_blocks
 from cluster.pairs import wait_served
 from lab import witness
 from lab.initial_files import FENCE_DEVICE
+from support import handbook
 from support.marks import only_long
-from support.paths import ROOT
 
 from food.conditions.catalog import Code
 from food.foodctl.interface import SETUP_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-MEMBERS = (ROOT / "deploy/handbook/guides/members.md").read_text()
-OUTSIDE = (ROOT / "deploy/handbook/guides/outside-pacemaker.md").read_text()
+MEMBERS = handbook.section("guides/members.md", "Add, remove or rename a node")
+OUTSIDE = handbook.section("guides/install.md", "Start food outside Pacemaker")
 
 
 @pytest.fixture(scope="module")

@@ -9,6 +9,7 @@ from cluster import takeovers
 from cluster.operations import DATA, assert_clean
 from cluster.page_reader import code_blocks
 from cluster.pairs import wait_served
+from support import handbook
 from support.marks import only_long
 from support.paths import ROOT
 
@@ -86,7 +87,7 @@ def salvaged(cluster, node, directory):
 
 def command_in(page, heading, node):
     """Return the reinit command of a section of the handbook, for this node."""
-    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"# {heading}\n")[2]
+    text = handbook.section(f"guides/{page}", heading)
     return re.sub("n2|NODE", node, re.search(r"^ *(?:n2# )?(foodctl reinit .*)", text, re.M)[1])
 
 
@@ -145,7 +146,7 @@ def test_a_node_returns_after_its_peer_has_continued_without_its_writes(pair):
     old = store_of(pair, lost)
     assert "--abandon-writes" in pair.foodctl("reinit", lost, node=lost, code=REFUSED).err
     assert store_of(pair, lost) == old
-    pair.sh(lost, command_in("two-node-recovery.md", "If the other node cannot be started", lost), timeout_s=180)
+    pair.sh(lost, command_in("outage.md", "If the other node cannot be started", lost), timeout_s=180)
     pair.settle()
     pair.assert_converged()
     pair.foodctl("get", "only-on-the-lost-node", code=1)

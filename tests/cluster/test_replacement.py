@@ -41,8 +41,7 @@ rm -f /etc/systemd/system/multi-user.target.wants/pacemaker.service"""
 
 def blocks(page, heading):
     """Return the code blocks below a heading of any level, with the lab's addresses."""
-    text = re.sub(r"(?m)^###+ ", "## ", (GUIDES / page).read_text())
-    codes = [code for _, _, code in code_blocks(text, heading)]
+    codes = [code for _, _, code in code_blocks((GUIDES / page).read_text(), heading)]
     return [code.replace("192.0.2", SUBNET).replace("10.0.0.0/29", f"{SUBNET}.0/24") for code in codes]
 
 
@@ -81,7 +80,7 @@ class Safeguard(NamedTuple):
 
 
 def safeguards():
-    install_certificates = blocks("etcd-tls.md", "Enable TLS")[0]
+    install_certificates = blocks("security.md", "Enable TLS")[0]
     firewall = "\n".join(blocks("security.md", "Set up the firewall"))
     etcdctl = "etcdctl --endpoints=https://$(uname -n):2379 --cacert=ca.pem --cert=client.pem --key=client.key"
     return [
@@ -153,7 +152,7 @@ def pair(tmp_path_factory):
         (cluster.directory / "upload").write_text(f'#!/bin/sh\ncp "$1" {cluster.directory}/uploads\n')
         (cluster.directory / "mail").write_text(MAILER)
         run_in_directory(
-            cluster, "n1", "\n".join([f"cp {FENCE_AGENT} .", *blocks("etcd-tls.md", "Create the certificates")])
+            cluster, "n1", "\n".join([f"cp {FENCE_AGENT} .", *blocks("security.md", "Create the certificates")])
         )
         cluster.foodctl("put", "kept", "yes", code=0)
         for node in cluster.hosts:
@@ -163,7 +162,7 @@ def pair(tmp_path_factory):
         cluster.sh("n1", f"pcs host auth n1 n2 {LOGIN}")
         cluster.sh("n1", f"crm_resource -r {FENCE_DEVICE} --set-parameter password_script -v {PASSWORD_SCRIPT}")
         cluster.sh(
-            "n1", blocks("etcd-tls.md", "Enable TLS")[1] + " etcd_port=2379 --yes --allow-restart", timeout_s=240
+            "n1", blocks("security.md", "Enable TLS")[1] + " etcd_port=2379 --yes --allow-restart", timeout_s=240
         )
         cluster.sh("n1", blocks("configure.md", "Add a virtual IP")[0])
         cluster.sh("n1", blocks("monitoring.md", "Get a mail when the health changes")[0].strip() + " --yes")

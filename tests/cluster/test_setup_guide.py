@@ -20,6 +20,7 @@ from cluster.pairs import times_logged, wait_served, wrap_fence_agent
 from cluster.upgrading import speed_up_apt
 from lab import Lab, layout, witness
 from lab.initial_files import DEFAULT_TOKEN_MS
+from support import handbook
 from support.marks import only_long
 from support.paths import ROOT
 from support.wheel import copy_source
@@ -150,7 +151,7 @@ def test_a_power_loss_causes_a_takeover(cluster, figures):
 
 
 def test_a_drill_prints_what_its_page_shows_and_offers_the_plan(cluster):
-    page = (ROOT / "deploy/handbook/guides/drill.md").read_text()
+    page = handbook.section("guides/monitoring.md", "Test and measure the fencing")
     command, *printed = re.search(rf"(?s){PROMPT}(.*?)\n *```", page)[1].replace("\n   ", "\n").splitlines()
     wrap_fence_agent(cluster, "n2", takes_s=SLOW_DEVICE_S)
     with drills.start(cluster, "n1") as drill:
@@ -227,7 +228,7 @@ def test_deleting_the_resource_as_install_md_describes_leaves_no_gate_and_keeps_
 
 def test_with_the_guides_quorum_device_a_node_that_starts_alone_serves(cluster):
     """The packages are installed already, and the test starts their programs as their units would."""
-    lab, steps = cluster.lab, blocks("deploy/handbook/guides/witness.md", "Add a quorum device")
+    lab, steps = cluster.lab, blocks("deploy/handbook/guides/members.md", "Add a quorum device")
     server, section, on_nodes, setup = (code for _, _, code in steps)
     install, reload, start = on_nodes.splitlines()
     assert start.endswith(install.split()[-1])

@@ -11,9 +11,9 @@ from cluster.operations import DATA, Cluster, assert_clean, new_cluster
 from cluster.pairs import wait_served
 from cluster.upgrading import install, versions
 from lab import witness
+from support import handbook
 from support.marks import only_long
 from support.older_versions import PREVIOUS, checkout
-from support.paths import ROOT
 
 from food import PREVIOUS_RELEASE
 from food.conditions.catalog import Code
@@ -33,7 +33,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def steps(page: str, heading: str) -> list[str]:
     """Return a section's introduction, followed by its numbered steps."""
-    text = (ROOT / "deploy/handbook/guides" / page).read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
+    text = handbook.section(f"guides/{page}", heading).partition("\n#")[0]
     return re.split(r"\n\d\. ", text.replace("/root", HOME).replace("/srv/food", MOVED))
 
 
@@ -60,7 +60,7 @@ def values(cluster: Cluster) -> list[str]:
 
 def test_going_back_to_a_backup_can_be_undone(pair: Cluster) -> None:
     back_up_and_change(pair)
-    restore = steps("restore.md", "Go back to a backup")[2]
+    restore = steps("backup.md", "Go back to a backup")[2]
     (saved,) = re.findall(r"former keys are saved in n1:(\S+)", type_step(pair, restore, "y\n"))
     assert values(pair) == ["saved", "saved", ""]
     pair.wait(lambda: "FOOD OK" in pair.foodctl("check").out, "a good check")
@@ -76,19 +76,19 @@ def test_mistake_is_undone_from_the_history_and_from_a_backup(pair: Cluster) -> 
     first = int(pair.operator("foodctl", "put", "app/lamp", "on").split()[-1])
     pair.sh("n1", f"rm {HOME}/food.backup; foodctl backup {HOME}/food.backup")
     pair.sh("n1", "foodctl put app/bell off; foodctl del --prefix app/; foodctl del bell")
-    *_, find, restore = steps("restore.md", "Undo a mistake")
+    *_, find, restore = steps("backup.md", "Undo a mistake")
     listed = type_step(pair, find.replace("--after 1", f"--after {first - 1} --count 4"))
     mistake = int(re.search(r"(\d+) +app/bell deleted", listed)[1])
     printed = type_step(pair, restore.replace("--rev 3", f"--rev {mistake - 1}"), "y\n")
     assert app_values() == ["on", "off"]
     type_step(pair, printed.splitlines()[-1].removeprefix("to undo this:"), "y\n")
     assert app_values() == ["", ""]
-    type_step(pair, steps("restore.md", "Restore a prefix from a backup")[0], "y\n")
+    type_step(pair, steps("backup.md", "Restore a prefix from a backup")[0], "y\n")
     assert app_values() == ["on", ""] and values(pair) == ["later", "", "later"]
 
 
 def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> None:
-    *_, stop, move, start = steps("restore.md", "Restore into an older version")
+    *_, stop, move, start = steps("backup.md", "Restore into an older version")
     type_step(pair, stop)
     type_step(pair, move)
     for node in pair.hosts if installer else ():
@@ -96,7 +96,7 @@ def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> Non
     type_step(pair, start)
     for node in pair.hosts:
         pair.wait_state(node, Code.ALL_STORES_LOST)
-    bootstrap, restore = steps("restore.md", "Restore after all disks are lost")[3:5]
+    bootstrap, restore = steps("backup.md", "Restore after all disks are lost")[3:5]
     type_step(pair, bootstrap)
     pair.wait_primary_not()
     type_step(pair, restore)

@@ -6,16 +6,15 @@ import pytest
 from cluster import takeovers
 from cluster.operations import DATA, RESOURCE
 from lab import witness
+from support import handbook
 from support.marks import only_long
-from support.paths import ROOT
 
 from food.conditions.catalog import Code
 from food.foodctl.interface import NOT_FOUND, OUTCOME_UNKNOWN, REFUSED, USAGE
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-GUIDE = (ROOT / "deploy/handbook/guides/restore.md").read_text()
-STEPS = GUIDE.partition("\n## Restore after all disks are lost\n")[2].partition("\n#")[0]
+STEPS = handbook.section("guides/backup.md", "Restore after all disks are lost").partition("\n#")[0]
 FILES = "/var/log"  # stands in for /root
 STRANGER = f"foodctl --timeout 1 --endpoints 127.0.0.1:10001 --key-file {FILES}/shared.key"
 # A client without a role, which records its exit codes. The second read is also served without a primary.

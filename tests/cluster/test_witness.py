@@ -69,7 +69,7 @@ def id_in(text):
 
 
 def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
-    epoch, page = plain.epoch("n1"), (GUIDES / "witness.md").read_text()
+    epoch, page = plain.epoch("n1"), (GUIDES / "members.md").read_text()
     start, add, install = (code for _, _, code in code_blocks((GUIDES / "setup.md").read_text(), "Start the witness"))
     ((_, _, setup),) = code_blocks(page, "Add a witness")
     ((_, _, show),) = code_blocks(page, "Move, replace or remove a witness")

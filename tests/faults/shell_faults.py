@@ -25,14 +25,14 @@ FAULTS = (
     ),
     Fault(
         name="failed_fencing_is_proof",
-        promise="One of two nodes continues alone only with proof that food has exited on the peer (two-nodes.md).",
+        promise="One of two nodes continues alone only with proof that food has exited on the peer (how-it-works.md).",
         path="food/pacemaker/fencing_history.py",
         right='event.get("status") == "success"',
         wrong='event.get("status") != "pending"',
     ),
     Fault(
         name="pause_goes_unnoticed",
-        promise="After a pause that could get it fenced, writes wait until the other node answers (two-nodes.md).",
+        promise="After a pause that could get it fenced, writes wait until the other node answers (how-it-works.md).",
         path="food/pacemaker/node_state.py",
         right="else threshold_ms / 1000",
         wrong="else threshold_ms",
@@ -74,14 +74,14 @@ FAULTS = (
     ),
     Fault(
         name="restore_overwrites_a_key",
-        promise="`foodctl restore --missing` changes no existing key (restore.md).",
+        promise="`foodctl restore --missing` changes no existing key (backup.md).",
         path="food/foodctl/backups/restore.py",
         right='[["created", "=", 0, key]]',
         wrong="[]",
     ),
     Fault(
         name="command_outlives_its_lock",
-        promise="`foodctl lock` and `elect` run their command only while they hold the lock (locks.md).",
+        promise="`foodctl lock` and `elect` run their command only while they hold the lock (applications.md).",
         path="food/foodctl/lock/supervisor.py",
         right="send_signal(signal.SIGKILL, family)",
         wrong="send_signal(signal.SIGTERM, family)",

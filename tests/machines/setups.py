@@ -103,7 +103,7 @@ def commands_of(page: str, heading: str) -> list[str]:
 
 def follow_watchdog_guide(lab: VmLab, third: ThirdHost) -> None:
     """Type the guide's commands on a running pair without fencing. The packages are installed already."""
-    on_third, stop, section, start, enable = commands_of("watchdogs.md", "Set up the watchdogs")
+    on_third, stop, section, start, enable = commands_of("layouts.md", "Set up the watchdogs")
     third.start(on_third.removeprefix("apt install "))
     for node in lab.nodes:
         lab.sh(node, stop)

@@ -68,7 +68,7 @@ def test_both_reboot(cluster):
 
 
 def test_both_are_switched_off_and_only_one_starts(cluster):
-    """Follow the steps of two-node-recovery.md for a node that cannot be started."""
+    """Follow the steps of outage.md for a node that cannot be started."""
     last, first = cluster.roles()
     with cluster.writing() as load:
         cluster.wait_written(load, shut_down(cluster, "poweroff", first))

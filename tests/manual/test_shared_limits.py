@@ -3,13 +3,13 @@
 import re
 
 import pytest
-from support.paths import ROOT
+from support import handbook
 
 from food.shared.limits import Limit
 
 pytestmark = pytest.mark.quick
 
-PAGE = ROOT / "deploy/handbook/reference/limits.md"
+PAGE = handbook.section("reference/limits.md", "Limits")
 
 OWN = "it applies to one request, connection, lease, command or file, so no client can use it up for the others"
 QUOTA = "the quota has its own metrics, alerts and conditions"
@@ -69,7 +69,7 @@ VERDICTS = {
 
 def rows():
     """Yield the heading and the first cell of each row in the page's tables, without the tables' own headers."""
-    for section in re.split(r"^#+ ", PAGE.read_text(), flags=re.M):
+    for section in re.split(r"^#+ ", PAGE, flags=re.M):
         heading = section.partition("\n")[0]
         for cell in re.findall(r"^\| (.*?) \|.*\n(?!\|---)", section, re.M):
             yield heading, cell

@@ -16,6 +16,7 @@ pytestmark = only_long  # test_pages.py checks the links in the plain run
 
 HANDBOOK = ROOT / "deploy" / "handbook"
 PAGES = {str(page.relative_to(HANDBOOK).with_suffix("")) for page in HANDBOOK.glob("*/*.md")} | {"README", "tutorial"}
+INTERNALS = {page for page in PAGES if page.startswith("internals/")}
 # What a browser loads by itself, as opposed to a link that the reader follows.
 LOADED = re.compile(r"""<(?:script|img)[^>]* src="([^"]+)|<link[^>]* href="([^"]+)|url\(["']?([^"')]+)""")
 
@@ -32,15 +33,19 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_every_page_is_in_the_navigation(site: Path) -> None:
+def test_the_navigation_has_every_page_but_the_internals(site: Path) -> None:
     sidebar = (site / "README.html").read_text().partition('class="sidebar-tree"')[2].partition("</aside>")[0]
-    assert {"README", *re.findall(r'href="([\w/-]+)\.html"', sidebar)} == PAGES
+    assert {"README", *re.findall(r'href="([\w/-]+)\.html"', sidebar)} == PAGES - INTERNALS
+
+
+def test_the_name_of_an_internal_page_is_a_link(site: Path) -> None:
+    assert 'href="internals/contributing.html"' in (site / "README.html").read_text()
 
 
 def test_every_page_is_in_the_search_index(site: Path) -> None:
     index = json.loads((site / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
     assert set(index["docnames"]) == PAGES
-    assert index["docnames"].index("guides/full-store") in index["terms"]["quota_mib"]
+    assert index["docnames"].index("guides/outage") in index["terms"]["quota_mib"]
 
 
 def test_the_site_loads_only_its_own_files(site: Path) -> None:

@@ -47,7 +47,7 @@ def test_pacemaker_accepts_all_xml(tmp_path, schema):
     )
     create = "cibadmin", "--create", "--scope", "constraints", "--xml-text"
     (ban,) = re.findall(r"^cibadmin .*", RECIPE.read_text(), re.M)
-    assert ban in (ROOT / "deploy/handbook/guides/third-machine.md").read_text()
+    assert ban in (ROOT / "deploy/handbook/guides/layouts.md").read_text()
     cib = run(
         ban,
         *(shlex.join([*create, ET.tostring(one, "unicode")]) for one in temporary),

@@ -463,7 +463,7 @@ def test_whatever_defeats_the_heuristic_is_reported_until_the_remedy_is_followed
 
 
 def load_watchdog_pair(cluster):
-    """Load two nodes without a fence device, with the settings of watchdogs.md."""
+    """Load two nodes without a fence device, with the settings of layouts.md."""
     root = new_cib(**{"have-watchdog": "true", "stonith-watchdog-timeout": "70s", "stonith-timeout": "84s"})
     root.find(".//resources").clear()
     cluster.load(root)
@@ -535,7 +535,7 @@ def test_a_quorum_device_needs_the_heuristic_instead_of_the_gate(cluster):
     cluster.load(new_cib())
     cluster.quorum = {"device.model": "net"}
     command = f"{fence_gate.PROGRAM} heuristic food 10"
-    assert command in (ROOT / "deploy/handbook/guides/witness.md").read_text()
+    assert command in (ROOT / "deploy/handbook/guides/members.md").read_text()
     assert command in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
     cluster.quorum |= {"device.heuristics.mode": "sync", "device.heuristics.exec_food": command}
     cluster.setup("--yes", WITNESS, TAKEOVER)

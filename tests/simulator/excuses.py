@@ -20,7 +20,7 @@ class Excuse(Enum):
     READMISSION = "**Pacemaker demotes a node that is alone, or does not promote it.**"
     NOT_SILENT = "**A node fails without falling silent**"
     SLOW_DISK = "**A disk is slow, or all nodes stall.**"
-    PROBATION = "and while its peer is [on probation](../guides/slow-hardware.md#a-node-on-probation)."
+    PROBATION = "and while its peer is [on probation](../guides/monitoring.md#a-node-on-probation)."
     SECOND_FAULT = "**A second fault comes before the cluster has recovered from the first**"
     FLAPPING = "**A node loses its promotion score again and again.**"
     PENDING_MEMBERSHIP = "**One of two nodes dies while the pair saves a new version of its member list.**"
@@ -30,12 +30,14 @@ class Excuse(Enum):
     LOST_WHILE_STOPPED = "**One of two nodes is lost while food is stopped or hangs on the other.**"
     UNPAIRED = "**Without a witness, one of two nodes is lost or stopped just after food has started on either.**"
     LOST_WITHOUT_WITNESS = "**One of two nodes is lost while the other cannot reach the witness.**"
-    LOST_SOLE_DISK = "**The disk of a node that [continues alone](two-nodes.md#how-one-node-continues-alone) fails.**"
+    LOST_SOLE_DISK = (
+        "**The disk of a node that [continues alone](how-it-works.md#how-one-node-continues-alone) fails.**"
+    )
     LOST_MAJORITY = "**The disks of a majority are lost**"
     REVERTED_DISK = "**A data directory is copied to another node, or put back from a file backup"
-    FALSE_PROOF = "### A running node is reported as fenced while it is cut off", "guides/plain-pair.md"
-    FROZEN_NODE = "### A node is frozen together with its clocks", "guides/plain-pair.md"
-    OLD_CIB = "### An old CIB is pushed", "guides/plain-pair.md"
+    FALSE_PROOF = "#### A running node is reported as fenced while it is cut off", "guides/layouts.md"
+    FROZEN_NODE = "#### A node is frozen together with its clocks", "guides/layouts.md"
+    OLD_CIB = "#### An old CIB is pushed", "guides/layouts.md"
 
     def __init__(self, text: str, page: str = GUARANTEES) -> None:
         self.text = text

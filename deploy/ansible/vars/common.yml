@@ -1,5 +1,6 @@
 ---
-# Constants of both playbooks. ../../handbook/guides/ansible.md lists the variables that you can set.
+# Constants of both playbooks. ../../handbook/guides/install.md#install-with-ansible lists the variables that you can
+# set.
 food_bundle_copy: /var/cache/food-bundle.run
 food_timeout: "{{ food_timeout_s | default(300) | int }}"
 # sudo's PATH lacks /usr/local/bin on RHEL.

@@ -52,7 +52,7 @@ def do_reinit(options: argparse.Namespace) -> int:
     if is_external(resource.parameters):
         raise Refused(
             f"with external=true, Pacemaker cannot stop {resource.id}: replace the store as in"
-            " handbook/guides/outside-pacemaker.md"
+            " handbook/guides/install.md#start-food-outside-pacemaker"
         )
     timeout_s, options.id, options.timeout = options.timeout, resource.id, None
     with _client_of_all_nodes(resource) as client:

@@ -40,7 +40,7 @@ def do_restart(options: argparse.Namespace) -> int:
     if is_external(resource.parameters):
         raise Refused(
             f"with external=true, Pacemaker cannot restart {resource.id}: restart food@{resource.id} on one node at a"
-            " time, as in handbook/guides/outside-pacemaker.md"
+            " time, as in handbook/guides/install.md#start-food-outside-pacemaker"
         )
     named = {_node_name(facts, name) for name in options.nodes}
     timeout_s, options.id, options.timeout = options.timeout, resource.id, None

@@ -151,7 +151,7 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
             "Repair a level, or add one with all devices that it takes to turn the node off, such as both power feeds",
         )
     if facts.sbd.config and not facts.sbd.config.disks and not fence_devices.trusts_watchdog(facts.cib):
-        guide = sbd_config.GUIDE if len(facts.nodes) == 2 else "handbook/guides/third-machine.md#set-up-the-cluster"
+        guide = sbd_config.GUIDE if len(facts.nodes) == 2 else "handbook/guides/layouts.md#set-up-the-cluster"
         return finding(
             f"no fence device can turn {node} off, and Pacemaker does not rely on sbd's watchdog",
             f"Add a device, or enable watchdog fencing ({guide})",

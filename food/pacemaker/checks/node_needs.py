@@ -118,13 +118,14 @@ def _text_of(path: str) -> str:
 # fmt: off
 NEEDS = (
     Need("[The cluster's secret](../guides/security.md#the-clusters-secret)", "keys-differ"),
-    Need("[The witness file](../guides/witness.md#add-a-witness)", "witness_differs"),
-    Need("[The certificates of the etcd port](../guides/etcd-tls.md#enable-tls)", "certificate"),
+    Need("[The witness file](../guides/members.md#add-a-witness)", "witness_differs"),
+    Need("[The certificates of the etcd port](../guides/security.md#enable-tls)", "certificate"),
     Need("The agent and the network of a [virtual IP](../guides/configure.md#add-a-virtual-ip)", "follower-stranded"),
-    Need("[Open ports in firewalld](../guides/hardened-systems.md#open-the-ports-in-firewalld)", "firewall"),
+    Need("[Open ports in firewalld](../guides/install.md#open-the-ports-in-firewalld)", "firewall"),
     Need("The program of each alert", "no-alert-agent"),
     Need("[Scheduled backups](../guides/backup.md#schedule-backups) with their settings and upload", "backups-ended"),
-    Need("[A drill](../guides/drill.md), if the cluster still counts that of the old machine", "drill-outdated"),
+    Need("[A drill](../guides/monitoring.md#test-and-measure-the-fencing),"
+         " if the cluster still counts that of the old machine", "drill-outdated"),
     Need("The fence devices' password scripts and identity files", "node-lacks"),
     Need("The fence agents", "node-lacks", Comparison("fence-agent", _fence_agents,
         "the fence agent {name}", "Install its package, or this node cannot fence", applies=_uses_fence_agent)),

@@ -19,7 +19,7 @@ from food.shared.errors import Unavailable
 from food.shared.unit_options import read_statements
 
 USUAL_FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")
-GUIDE = "handbook/guides/watchdogs.md"
+GUIDE = "handbook/guides/layouts.md#set-up-two-servers-with-only-their-watchdogs"
 SYNC_TIMEOUT_MS = 30_000  # the default of quorum.device.sync_timeout
 DUMP_S = 5.0  # sbd's own I/O timeout is 3 s
 SYSTEMD_UNITS_S = {"h": 3600, "min": 60, "s": 1}

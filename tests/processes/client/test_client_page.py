@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import zmq
+from support import handbook
 from support.daemons import Cluster, client, promote_best, report, serving
 from support.long import size
 from support.marks import only_long
@@ -26,9 +27,11 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
 from food.client.keys import CLEANUP_S
 from food.shared.wire.codec import pack, unpack
 
-HANDBOOK = ROOT / "deploy" / "handbook"
-PAGE = (HANDBOOK / "internals/wire-protocol.md").read_text()
-GUIDES = "".join((HANDBOOK / "guides" / name).read_text() for name in ("python.md", "locks.md"))
+PAGE = (handbook.HANDBOOK / "reference/wire-protocol.md").read_text()
+GUIDES = "".join(
+    handbook.section("guides/applications.md", heading)
+    for heading in ("Use food from Python", "Use locks and leader election")
+)
 PORT = 20_040
 
 
@@ -42,7 +45,7 @@ def alone() -> Iterator[Cluster]:
 
 def example(heading: str) -> str:
     """Return the Python example under a heading of the guides."""
-    section = GUIDES.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = handbook.section("guides/applications.md", heading)
     (text,) = re.findall(r"```python\n(.*?)```", section, re.S)
     return str(text)
 

@@ -8,10 +8,10 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support import handbook
 from support.daemons import report, serving, wait_for_same_state
 from support.foodctl import Foodctl
 from support.marks import only_long
-from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, PermissionDenied
@@ -50,7 +50,7 @@ class Root:
 
 
 def test_the_handbooks_steps_work_as_printed(monkeypatch, tmp_path):
-    page = (ROOT / "deploy/handbook/guides/users.md").read_text()
+    page = handbook.section("guides/security.md", "Manage users and roles")
     monkeypatch.chdir(tmp_path)
     with serving(1, PORT) as cluster:
         root = Root(cluster, "n1", monkeypatch)

@@ -353,7 +353,7 @@ def test_etcdctl_prints_the_same_with_users(tmp_path: Path) -> None:
 
 @only_release  # tests/run installs tooz only then
 def test_toozs_own_tests_have_the_same_results(tmp_path: Path) -> None:
-    (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "deploy/handbook/guides/etcd-clients.md").read_text())
+    (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "deploy/handbook/guides/replace-etcd.md").read_text())
 
     def run(side: Side) -> str:
         """Run tooz's tests, and summarize how many ran, whether all passed, and how many were skipped."""

@@ -9,18 +9,18 @@ from contextlib import closing
 
 from processes.gateway.etcd_alerts import ETCD_RULES, QUOTA, SERIES, SIZE, write_rules
 from processes.gateway.prometheus import ask, prometheus, scraped
+from support import handbook
 from support.daemons import serving, wait_for_failover_readiness
 from support.gateways import gateways
 from support.marks import only_long
 from support.memory import MIB
-from support.paths import ROOT
 from support.waiting import HOUR_S, eventually
 
 pytestmark = only_long
 
 PORT, GATEWAY_PORT = 19_935, 23_806
 JOB = "food-etcd"
-GUIDE = ROOT / "deploy" / "handbook" / "guides" / "monitoring.md"
+GUIDE = handbook.section("guides/monitoring.md", "etcd's alerts and dashboards")
 LATENCY_ALERTS = {"etcdGRPCRequestsSlow", "etcdHighFsyncDurations"}
 SLOW_S = 0.1  # the last bucket below their thresholds
 
@@ -74,7 +74,7 @@ def assert_silent_while_healthy(doors):
 def assert_guide_names_the_rules_without_series():
     without_series = {rule.name for rule in ETCD_RULES if {*SERIES.findall(rule.condition)} - scraped()}
     without_series.remove("etcdMembersDown")  # `up` is enough for it
-    (sentence,) = (text for text in GUIDE.read_text().split(".") if "never fire" in text)
+    (sentence,) = (text for text in GUIDE.split(".") if "never fire" in text)
     assert {rule.name for rule in ETCD_RULES if rule.name in sentence} == without_series
 
 

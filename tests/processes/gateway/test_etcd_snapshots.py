@@ -249,7 +249,7 @@ def assert_closed_in_food(file, passwords):
 def assert_closed_in_etcd_until_root_comes_by_certificate(directory):
     """Assert that the restored etcd denies access until root connects with a certificate.
 
-    This follows guides/migrate-etcd.md. food then imports etcd's users, not its own older ones that etcd has kept.
+    This follows guides/replace-etcd.md. food then imports etcd's users, not its own older ones that etcd has kept.
     """
     issue(directory, real_etcd.HOST, client="root")
     as_root = f"--endpoints=https://{real_etcd.WITH_TLS}", "--cacert=ca.pem", "--cert=client.pem", "--key=client.key"

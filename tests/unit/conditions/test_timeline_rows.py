@@ -1,7 +1,7 @@
 """The timeline's rows, their words, and the node attribute."""
 
 import pytest
-from support.paths import ROOT
+from support import handbook
 
 from food.conditions.timeline import (
     FAILURES,
@@ -23,7 +23,7 @@ ROW = Event(3, "n2", "n1", "taken over", 9_000, 1_500, revision=1, subject="n1",
 
 @pytest.mark.parametrize("cause", Cause)
 def test_the_manual_explains_each_cause_in_its_group(cause):
-    page = (ROOT / "deploy/handbook/reference/history.md").read_text()
+    page = handbook.section("reference/status.md", "The history")
     detail = {Cause.UNFIT: "no_space", Cause.RESOURCE_FAILED: "web"}.get(cause, "")
     text = describe_cause(ROW._replace(cause=cause, detail=detail))
     before, found, _ = page.partition(f"| `{cause}` | {text} |")

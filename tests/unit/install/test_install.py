@@ -41,9 +41,10 @@ def test_the_wheel_has_every_package_and_all_that_the_installer_needs():
     carried = {str(path.relative_to(ROOT)) for pattern in files.PACKAGE_DATA for path in ROOT.glob(pattern)}
     placed = {name for name, _ in files.installed_paths(files.Layout("/usr", "", packaged=True))}
     needed = placed | {"deploy/debian/food.postrm", *(f"agent/{path.name}" for path in AGENT_MODULES)}
-    pages = [*ROOT.glob("deploy/handbook/**/*.md")]
+    pages = [page for page in ROOT.glob("deploy/handbook/**/*.md") if page.parent.name != "internals"]
     links = {page.parent / link for page in pages for link in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())}
     assert carried >= needed | {str(path.resolve().relative_to(ROOT)) for path in (*pages, *links)}
+    assert not [name for name in carried if "/internals/" in name]
     assert {name.split("/")[1] for name in carried - needed} == {"handbook", "recipes", "monitoring", "ansible"}
 
 

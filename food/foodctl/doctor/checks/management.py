@@ -159,5 +159,5 @@ def _external(facts: Facts, resource: Resource) -> Finding:
         "external",
         f"{resource.id} is started by systemd (external=true), which is risky with two members: {harm}",
         "Let Pacemaker start it instead, which needs a stop of food on both nodes: see "
-        "handbook/guides/outside-pacemaker.md",
+        "handbook/guides/install.md#start-food-outside-pacemaker",
     )

@@ -19,7 +19,7 @@ from food.pacemaker.checks.finding import DANGER, WARNING, Finding
 from food.pacemaker.facts.model import Facts, FoodResource
 from food.shared.health import blocker_reports, silence_report
 
-MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)#]+)[^)]*\)")
+MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)]+)\)")
 FOUND_ON_NODES = (Code.NODE_STANDBY, Code.NOT_INSTALLED, Code.INSTANCE_FAILED)  # management.py has findings for these
 
 
