@@ -1,7 +1,7 @@
 """Translate the resource's parameters into the guardian's command line, and into settings for a running daemon."""
 
 from agent.ocf import OCF_ERR_ARGS, OcfError, crm_meta, parameter, resource_name
-from agent.parameters import PARAMETERS, RELOADABLE
+from agent.parameters import GATEWAY, PARAMETERS, RELOADABLE
 from agent.run_directory import RUN_DIRECTORY
 
 # If `args` overrode these, the agent would not find the instance that it started, and a stop would stop nothing.
@@ -9,7 +9,8 @@ RESERVED_OPTIONS = ("--id", "--run-dir", "--node", "--external", "--foreground")
 NO_START_OPTIONS = ("--check", "--clear", "--help", "--version")  # with these, food succeeds without starting
 # With external=true, the systemd unit sets all other parameters. That includes the keys: after a stop action, the
 # daemon continues without this resource's parameters, and needs the cluster's keys to talk to the other nodes.
-ALLOWED_WITH_EXTERNAL = {"external", *RELOADABLE} - {"key_file", "plaintext"}
+# It includes the gateway's parameters, too, or a stop action could open what they had closed.
+ALLOWED_WITH_EXTERNAL = {"external", *RELOADABLE} - {"key_file", "plaintext", *GATEWAY}
 
 
 def is_external_configured() -> bool:
@@ -23,10 +24,12 @@ def systemd_unit() -> str:
 def identity_arguments() -> list[str]:
     """Return the arguments that name the resource, its run directory and this node.
 
-    They begin every `food` command line, and restart.py relies on their order.
+    They begin every `food` command line, and restart.py relies on their order. The "=" marks a guardian that reloads
+    the gateway's parameters. The agent of 0.11.0 leaves such a guardian alone. Otherwise, going back to it would
+    restart food on all nodes at once, because the command lines lack the reloaded values.
     """
     name, node = resource_name(), crm_meta("on_node")
-    return ["--id", name, "--run-dir", f"{RUN_DIRECTORY}/{name}", *(["--node", node] if node else [])]
+    return ["--id", name, f"--run-dir={RUN_DIRECTORY}/{name}", *(["--node", node] if node else [])]
 
 
 def parameter_arguments() -> list[str]:
@@ -77,13 +80,13 @@ def misplaced_parameter_error() -> str:
     return ""
 
 
-def split_reloadable(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
-    """Split a command line into the values of reloadable parameters and all other arguments."""
+def split_reloadable(arguments: list[str], names: tuple[str, ...] = RELOADABLE) -> tuple[dict[str, str], list[str]]:
+    """Split a command line into the values of the parameters `names` and all other arguments."""
     reloadable, others, remaining = {}, [], iter(arguments)
     for argument in remaining:
         option, equals, value = argument.partition("=")
         name = option[2:].replace("-", "_")  # `args` may use either spelling
-        if option.startswith("--") and name in RELOADABLE:
+        if option.startswith("--") and name in names:
             reloadable[name] = value if equals else next(remaining, "")
         else:
             others.append(argument)

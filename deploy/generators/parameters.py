@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from food.shared.parameters import COMMON, PARAMETERS, RELOADABLE, RESOURCE, Integer, Parameter, flag
+from food.shared.parameters import COMMON, GATEWAY, PARAMETERS, RELOADABLE, RESOURCE, Integer, Parameter, flag
 from generators import markdown
 
 AGENT_MODULE = '''\
@@ -16,6 +16,7 @@ AGENT_MODULE = '''\
 PARAMETERS = (
 {rows})
 RELOADABLE = {reloadable}
+GATEWAY = {gateway}
 COMMON = {common}
 '''
 INTRODUCTION = """\
@@ -50,7 +51,7 @@ def agent_module() -> str:
     for p in RESOURCE_PARAMETERS:
         row = (p.name, ocf_type(p), p.default_text(), p.unique, p.reloadable, p.summary, plain_description(p))
         rows += f"    {row!r},\n"
-    return AGENT_MODULE.format(rows=rows, reloadable=RELOADABLE, common=COMMON)
+    return AGENT_MODULE.format(rows=rows, reloadable=RELOADABLE, gateway=GATEWAY, common=COMMON)
 
 
 def reference_page() -> str:

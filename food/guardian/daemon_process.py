@@ -16,9 +16,10 @@ from food.guardian.processes import HANDLED_SIGNALS, Owner, child_environment, s
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.wire.guardian_packets import ToDaemon
+    from food.shared.wire.guardian_packets import Keys, ToDaemon
 
 PR_SET_PDEATHSIG = 1
+AUTHORITY_SEED = "authority"  # among the keys, the one that stays with the guardian (node_certificate.py)
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_PER_ITERATION = 64
 STDERR_BYTES_PER_ITERATION = 64 * 1024
@@ -79,7 +80,17 @@ def die_with_guardian(guardian_pid: int) -> None:
 
 
 def _encode(message: ToDaemon) -> bytes:
-    return json.dumps(message, separators=(",", ":")).encode()
+    fields: dict[str, object] = {**message}
+    if "hello" in message:
+        fields["hello"] = {**message["hello"], "keys": _without_authority(message["hello"]["keys"])}
+    if "keys" in message:
+        fields["keys"] = _without_authority(message["keys"])
+    return json.dumps(fields, separators=(",", ":")).encode()
+
+
+def _without_authority(keys: Keys) -> Keys:
+    """Return the keys without the certificate authority's, with which the daemon's user could issue certificates."""
+    return keys and {name: value for name, value in keys.items() if name != AUTHORITY_SEED}
 
 
 class DaemonProcess:

@@ -55,6 +55,7 @@ class GatewayProcess:
         self.has_inherited_port = False
         self.may_linger = False  # the daemon has crashed, or `foodctl restart` has asked for the stop (G1)
         self.cert_expiries: object = None
+        self._has_loaded_certificates = False  # the running gateway has
         self.limit_warnings: list[Condition] = []
         self._limit_warnings_until = 0.0
         self._should_linger = self._is_lingering = False
@@ -102,6 +103,12 @@ class GatewayProcess:
             self._start(argv, now)
         elif not argv:
             self.condition, self.is_starting = None, False
+
+    def is_serving(self, argv: Sequence[str], needs_certificates: bool) -> bool:
+        """Return whether a gateway with this command line listens, and has loaded its certificates if it needs any."""
+        if not self.pid or self.is_starting or argv != self._argv:
+            return False
+        return self._has_loaded_certificates or not needs_certificates
 
     def problem(self) -> Condition | None:
         """Return why etcd's clients cannot count on this node's ports, or None if they can."""
@@ -179,7 +186,7 @@ class GatewayProcess:
     def _start(self, argv: Sequence[str], now: float) -> None:
         self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
         self.is_starting, self._warning_until = True, 0.0  # the new process repeats a warning that still applies
-        self.has_inherited_port = False
+        self.has_inherited_port = self._has_loaded_certificates = False
         try:
             self._stderr, stderr_write_end = os.pipe()
         except OSError as error:  # no descriptor is free
@@ -232,12 +239,15 @@ class GatewayProcess:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
                         self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
+                        self._has_loaded_certificates = True
                     continue
                 if line.startswith(NEAR_LIMITS_PREFIX):
                     self._on_near_limits(line, now)
                     continue
                 if line == LISTENING_LINE:
                     self.is_starting = False
+                    if not self._has_loaded_certificates:  # those of a former gateway no longer matter
+                        self.cert_expiries = None
                     continue
                 if line == INHERITED_LINE:
                     self.has_inherited_port = True

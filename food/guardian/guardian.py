@@ -31,7 +31,9 @@ from food.guardian.daemon_process import DaemonProcess
 from food.guardian.drill_watch import DrillWatch
 from food.guardian.fencing_watch import FencingWatch
 from food.guardian.gateway_process import GatewayProcess
+from food.guardian.gateway_settings import GatewaySettings, needs_certificates
 from food.guardian.log_writer import QueuedLogger
+from food.guardian.node_certificate import NodeCertificate
 from food.guardian.pauses import PauseDetector, read_clocks
 from food.guardian.processes import (
     OOM_NEVER,
@@ -46,7 +48,7 @@ from food.guardian.processes import (
 )
 from food.guardian.reconciler import Reconciler
 from food.guardian.reload import Reload, ReloadResult
-from food.guardian.run_directory import SOCKETS, RunDirectory
+from food.guardian.run_directory import AUTHORITY_FILE, CERTIFICATE_FILE, SOCKETS, RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import (
@@ -67,16 +69,16 @@ from food.guardian.startup.validation import check_start_and_find_owner, gateway
 from food.guardian.witness_watch import WitnessWatch
 from food.pacemaker.tools import Instance
 from food.shared.logger import error_location
-from food.shared.parameters import RELOADABLE
+from food.shared.parameters import AUTO, GATEWAY, GATEWAY_ERROR, RELOADABLE
 from food.shared.security.encryption_keys import INSECURE
 
 LATE_WAKEUP_S = 0.2  # a loop that wakes this much too late was paused, probably together with its children
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's daemon has exited
 DAEMON_EXIT_S_MAX = 1.0  # after this long, it is enough that the daemon has received SIGKILL
-# Only the parsers of the tools' output need these. They are imported while the daemon starts, and not at
-# their first use: by then a distribution upgrade may have removed them.
-LATE_IMPORTS = ("datetime", "xml.etree.ElementTree", "xml.parsers.expat", "zlib")
+# Only the parsers of the tools' output and node_certificate.py need these. They are imported while the daemon starts,
+# and not at their first use: by then an upgrade may have removed or replaced them.
+LATE_IMPORTS = ("datetime", "xml.etree.ElementTree", "xml.parsers.expat", "zlib", "food.shared.security.authority")
 
 
 class Guardian:
@@ -106,6 +108,7 @@ class Guardian:
         # A file outside data_dir that says whether this node has ever had the cluster's data.
         self.bootstrap_record = BootstrapRecord(location_file(self.instance_id, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
+        self.is_gateway_parent = False  # as the run directory says
         self.create_components()
 
     def create_components(self) -> None:
@@ -127,6 +130,10 @@ class Guardian:
         self.cli_runner = CliRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log, self.files.file(locks.GATEWAY_LOCK))
+        self.gateway_settings = GatewaySettings(self.last_good, self.owner, self.log)
+        self.gateway_settings.configure(self.parameters)
+        self.node_certificate = NodeCertificate(self.files, self.owner)
+        self.gateway_argv: list[str] = []  # the last command line for which a certificate was ready
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
@@ -187,8 +194,7 @@ class Guardian:
             raise StartRefused(
                 EXIT_GENERIC, "start aborted: Pacemaker's start action that launched food is no longer running"
             )
-        if self.has_gateway:  # first, or a lingering gateway would take this guardian for one without a gateway
-            self.files.write_gateway_parent(os.getpid())
+        self.record_gateway_parent()  # first, or a lingering gateway would take this guardian for one without a gateway
         if self.external:
             # "clearing" tells the agent not to expect a daemon yet.
             locks.write_holder(self.lock, os.getpid(), "external clearing")
@@ -234,12 +240,14 @@ class Guardian:
             raise StartRefused(EXIT_GENERIC, text) from None
         finally:
             self.reloader.cancel()
+            self.gateway_settings.cancel()
+            self.node_certificate.cancel()
             self.witness_watch.cancel()
             self.activity_watch.cancel()
             self.drill_watch.cancel()
             self.fencing_watch.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
-        for name in ("moving", *SOCKETS):  # "moving" marks a failover in progress
+        for name in ("moving", *SOCKETS, CERTIFICATE_FILE, AUTHORITY_FILE):  # "moving" marks a failover in progress
             self.files.remove(name)
         # Files in the run directory tell a later stop or guardian to delete this node's promotion score and attributes
         # from Pacemaker. Remove them only if nothing is left there, either from this guardian or from a killed one.
@@ -269,7 +277,7 @@ class Guardian:
                 self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
         for name in LATE_IMPORTS:
-            with contextlib.suppress(ImportError):  # the parser reports it
+            with contextlib.suppress(ImportError):  # its user reports it
                 __import__(name)
 
     def daemon_command(self) -> list[str]:
@@ -278,26 +286,63 @@ class Guardian:
             return package_command("food.daemon")
         return [*python_command(), str(program)] if str(program).endswith(".py") else [str(program)]
 
+    def record_gateway_parent(self) -> None:
+        """Tell the agent and a lingering gateway whether this guardian has a gateway, if that has changed."""
+        if self.gateway_settings.expects_gateway and not self.is_gateway_parent:
+            self.files.write_gateway_parent(os.getpid())
+        elif self.is_gateway_parent and not self.gateway_settings.expects_gateway:
+            self.files.remove("gateway.parent")
+        self.is_gateway_parent = self.gateway_settings.expects_gateway
+
     @property
-    def has_gateway(self) -> bool:
-        return bool(self.parameters["etcd_port"] or self.parameters["metrics_port"])
+    def is_gateway_pending(self) -> bool:
+        return self.gateway_settings.is_pending or self.node_certificate.is_pending
+
+    def gateway_addresses(self) -> list[str]:
+        """Return the addresses besides loopback that the gateway listens on, or [] if none should run now."""
+        links = self.daemon_link.addresses.get(self.instance.node, "")
+        is_wanted = self.daemon.pid and self.reconciler.phase in ("starting", "up")  # both start at the same time
+        if not links or not is_wanted:
+            return []
+        return [*filter(None, f"{links},{self.parameters['client_addresses'] or ''}".split(","))]
+
+    def reconcile_gateway(self, now: float) -> None:
+        """Have the gateway's parameters tried and saved, its certificate issued, and its process run with both."""
+        settings, addresses = self.gateway_settings.in_effect, self.gateway_addresses()
+        is_auto = addresses and settings.get("etcd_cert") == AUTO
+        hosts = ["127.0.0.1", *addresses, self.instance.node, *str(settings.get("etcd_hosts") or "").split(",")]
+        self.node_certificate.request(self.daemon_link.keys if is_auto else None, hosts, now)
+        self.record_gateway_parent()
+        self.gateway_argv = self.gateway_command()
+        self.gateway.reconcile(self.gateway_argv, now)
+        if addresses:
+            is_serving = self.gateway.is_serving(self.gateway_argv, needs_certificates(settings))
+            is_listening = is_serving and not self.node_certificate.is_pending
+            self.gateway_settings.begin_if_due(["127.0.0.1", *addresses], is_listening, now)
+            if not settings:
+                self.gateway.cert_expiries = None
 
     def gateway_command(self) -> list[str]:
         """Return the gateway's command line, or [] if none should run now. Any change replaces the running one."""
-        parameters = self.parameters
-        peers = dict(self.daemon_link.addresses)  # comma-separated addresses by node
-        own_addresses = peers.pop(self.instance.node, "")
-        is_wanted = self.daemon.pid and self.reconciler.phase in ("starting", "up")  # both start at the same time
-        if not self.has_gateway or not own_addresses or not is_wanted:
+        settings, addresses, keys = self.gateway_settings.in_effect, self.gateway_addresses(), self.daemon_link.keys
+        if not settings or not addresses:
             return []
-        client_port = int(parameters["port"] or 0) + 2  # `port` and the next one carry the traffic between nodes
+        client_port = int(self.parameters["port"] or 0) + 2  # `port` and the next one carry the traffic between nodes
         daemons = [self.files.file("client.sock")]
-        for links in peers.values():
+        for links in (links for node, links in self.daemon_link.addresses.items() if node != self.instance.node):
             daemons += [f"[{ip}]:{client_port}" if ":" in ip else f"{ip}:{client_port}" for ip in links.split(",")]
-        listen_addresses = filter(None, [own_addresses, str(parameters["client_addresses"] or "")])
         command = [*package_command("food.gateway"), "--beats", "--daemons", ",".join(daemons)]
-        command += ["--addresses", ",".join(listen_addresses), *gateway_options(parameters)]
-        return [*command, "--plaintext"] if parameters["plaintext"] == INSECURE else command
+        command += ["--addresses", ",".join(addresses)]
+        if settings["etcd_cert"] == AUTO:
+            if not keys or self.node_certificate.is_pending:
+                return self.gateway_argv
+            command += ["--secret", keys["name"]]  # so that a new secret replaces the gateway
+            settings = {**settings, **self.node_certificate.parameters()}
+        command += gateway_options(settings)
+        # A set that is only kept must not lose its TLS, nor may it keep `plaintext` in force.
+        return (
+            [*command, "--plaintext"] if settings["plaintext"] == self.parameters["plaintext"] == INSECURE else command
+        )
 
     def redirect_stdio(self) -> None:
         """Redirect the standard streams to /dev/null, unless running in the foreground.
@@ -404,6 +449,8 @@ class Guardian:
             self.apply_reload(reload_result)
         elif (
             self.witness_watch.on_child_exit(pid)
+            or self.gateway_settings.on_child_exit(pid, now)
+            or self.node_certificate.on_child_exit(pid)
             or self.activity_watch.on_child_exit(pid, now)
             or self.drill_watch.on_child_exit(pid, now)
             or self.fencing_watch.on_child_exit(pid, now)
@@ -431,11 +478,12 @@ class Guardian:
             self.fencing_watch.begin_if_due(self.reconciler.other_members, self.parameters, now)
         expects_start = self.signals.is_restart or self.reconciler.phase == "dead"
         self.gateway.may_linger = expects_start and not self.external
-        self.gateway.reconcile(self.gateway_command(), now)
+        self.reconcile_gateway(now)
         self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
             self.daemon_link.persist_attribute_names(now)
         is_gateway_starting = self.gateway.is_starting or self.gateway.is_outdated or self.reloader.is_pending
+        is_gateway_starting |= self.is_gateway_pending
         self.daemon_link.send_health_changes(
             self.conditions(), self.gateway.cert_expiries, is_gateway_starting, self.gateway.has_inherited_port
         )
@@ -629,10 +677,16 @@ class Guardian:
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
-        others = self.reloader.condition, self.gateway.problem(), node_list_error, self.bootstrap_record.condition
+        others = self.reloader.condition, *self.gateway_conditions(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
         problems = *others, *watched, self.attribute_condition()
         return [*self.parameter_conditions, *filter(None, problems), *self.gateway.limit_warnings]
+
+    def gateway_conditions(self) -> list[Condition | None]:
+        problem = self.node_certificate.condition or self.gateway.problem()
+        if not problem and self.is_gateway_pending:
+            problem = Code.GATEWAY_OUTDATED() if self.gateway.pid else Code.GATEWAY_STARTING()
+        return [self.gateway_settings.condition, problem]
 
     def attribute_condition(self) -> Condition | None:
         """Return why informative node attributes are outdated, unless an error that blocks a failover says it."""
@@ -644,10 +698,14 @@ class Guardian:
     def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
         """Return a value for every reloadable parameter: the agent's from `agent_parameters`, or "" if it is unset.
 
-        If systemd started the guardian, an unset parameter falls back to the original command line.
+        If systemd started the guardian, an unset parameter falls back to the original command line. Otherwise, one that
+        the agent omits keeps its value: an older agent does not know that it is reloadable.
         """
-        fallback = self.initial_arguments if self.external else {}
-        return {name: str(agent_parameters.get(name) or fallback.get(name) or "") for name in RELOADABLE}
+        if self.external:
+            values = {**self.initial_arguments, **{name: value for name, value in agent_parameters.items() if value}}
+        else:
+            values = {**self.arguments, **agent_parameters}
+        return {name: str(values.get(name) or "") for name in RELOADABLE}
 
     def parameters_differ(self, agent_parameters: dict[str, object]) -> bool:
         new_arguments = self.reloadable_arguments(agent_parameters)
@@ -670,12 +728,14 @@ class Guardian:
         if (parameters := result.parameters) is None:
             return
         before, self.parameters = self.parameters, parameters
+        self.gateway_settings.configure(parameters)
         self.reconciler.watchdog.heartbeat_limit_ms = int(parameters["watchdog_ms"] or 0)
         self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
         self.witness_watch.configure(parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         if self.logger:
             self.logger.set_level(str(parameters["log_level"]))
-        changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
+        names = [name for name in RELOADABLE if name not in GATEWAY or GATEWAY_ERROR not in parameters]
+        changes = [f"{name}={parameters[name]}" for name in names if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
         self.daemon_link.send_settings(parameters, result.keys)
 

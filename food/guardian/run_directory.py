@@ -10,6 +10,7 @@ failures    how often food has failed since the machine booted. Pacemaker restar
 failed      when and why it failed last
 load-failed why the daemon died while it loaded its store at a start. load-failed-again follows if the next one did too
 
+node_certificate.py writes gateway.pem and gateway-ca.pem.
 The daemon touches daemon-loading while it loads a store: food/daemon/control/load_progress.py.
 food/gateway/listen/port_handover.py lists the files that keep the etcd port open through a restart.
 
@@ -22,6 +23,7 @@ import os
 from collections.abc import Iterable
 
 from food.guardian.controllers.attributes import ATTRIBUTES_MAX
+from food.guardian.processes import Owner
 from food.shared.parameters import identifier
 
 REASON_BYTES_MAX = 1000
@@ -32,6 +34,7 @@ SAFE = os.O_NOFOLLOW | os.O_NONBLOCK  # somebody may have put a named pipe there
 WRITE = os.O_WRONLY | os.O_CREAT | SAFE
 READ = os.O_RDONLY | SAFE
 SOCKETS = ("control.sock", "monitor.sock", "client.sock", "gateway.sock")
+CERTIFICATE_FILE, AUTHORITY_FILE = "gateway.pem", "gateway-ca.pem"
 STALE_FILES = ("reason", "demoted", "moving", "daemon-loading", *SOCKETS)
 
 
@@ -93,6 +96,10 @@ class RunDirectory:
         """Tell the agent and a lingering gateway that the gateway of the guardian `pid` can take and pass on ports."""
         with contextlib.suppress(OSError):  # the ports then close during a restart
             self._replace("gateway.parent", b"%d\n" % pid)
+
+    def write_private(self, name: str, data: bytes, owner: Owner) -> None:
+        """Replace a file with one that only `owner` can read. Raises OSError on failure."""
+        self._replace(name, data, owner)
 
     @property
     def last_failure(self) -> str:
@@ -185,13 +192,15 @@ class RunDirectory:
         finally:
             os.close(descriptor)
 
-    def _replace(self, name: str, data: bytes) -> None:
+    def _replace(self, name: str, data: bytes, reader: Owner | None = None) -> None:
         """Replace a file in the run directory atomically. Raises OSError on failure."""
         temporary = self.file(f"{name}.new")
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)
-        descriptor = os.open(temporary, WRITE | os.O_EXCL, 0o644)
+        descriptor = os.open(temporary, WRITE | os.O_EXCL, 0o600 if reader else 0o644)
         try:
+            if reader and reader.uid is not None:
+                os.fchown(descriptor, reader.uid, -1)
             if os.write(descriptor, data) < len(data):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         finally:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from food.pacemaker.cib import Resource
 from food.shared.files.text_file import UnreadableFile, read_bytes
 from food.shared.parameter_files import LastGoodValues, read_config_file
-from food.shared.parameters import BY_NAME, YES, InvalidParameter, format_value, parse_arguments
+from food.shared.parameters import BY_NAME, GATEWAY, YES, InvalidParameter, format_value, parse_arguments
 from food.shared.unit_options import read_options
 
 CIB_BYTES_MAX = 16 * 1024 * 1024
@@ -73,6 +73,7 @@ def resolve(resource: str, parameters: Mapping[str, str]) -> Resolved:
     except ValueError as error:
         result.fatal.append(error)
         given = {name: value.strip() for name, value in parameters.items()}
+    gateway_set = None  # the substitute for all of the gateway's parameters, if one is invalid
     for name, raw in {**_read_config(resource, given, result), **given}.items():
         try:
             value = normalized(name, raw) if name in BY_NAME else str(raw)
@@ -80,8 +81,14 @@ def resolve(resource: str, parameters: Mapping[str, str]) -> Resolved:
             last_good = _last_good(resource, given) if BY_NAME[name].reloadable else None
             (result.replaced if last_good else result.fatal).append(error)
             value = format_value(last_good.substitute(BY_NAME[name])) if last_good else ""
+            if last_good and name in GATEWAY:
+                gateway_set = last_good.read_gateway_set()
         if value:
             result.values[name] = value
+    for name in GATEWAY if gateway_set is not None else ():
+        result.values.pop(name, None)
+        if gateway_set and gateway_set[name] != BY_NAME[name].default:
+            result.values[name] = format_value(gateway_set[name])
     return result
 
 

@@ -1,9 +1,8 @@
 """Read the files that hold parameters: the configuration file, and the last good values.
 
-The guardian writes the second one. food/guardian/startup/last_good.py says when its values are used.
+The guardian writes the latter. Its startup/last_good.py and gateway_settings.py say when they are used.
 """
 
-import contextlib
 import json
 import os
 from collections.abc import Mapping, Sequence
@@ -13,6 +12,7 @@ from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_t
 from food.shared.parameters import (
     BY_NAME,
     CONFIG_PARAMETERS,
+    GATEWAY,
     RELOADABLE,
     UNKNOWN_PATH,
     InvalidParameter,
@@ -21,7 +21,8 @@ from food.shared.parameters import (
     resolve_parameters,
 )
 
-PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name != "plaintext")
+GATEWAY_SET = (*GATEWAY, "plaintext")  # which together decide whom the gateway admits
+PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name not in GATEWAY_SET)
 PERSISTED_CONFIG = tuple(name for name in CONFIG_PARAMETERS if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
 
@@ -43,6 +44,7 @@ class LastGoodValues:
         # Resolve only these, because checking the others needs the configuration file, which is not read yet.
         location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
         self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
+        self.gateway_path = self.path.removesuffix("parameters") + "gateway"
         saved = read_json(self.path)
         config = saved.get("config")
         self._last_good_values = valid_values(saved, PERSISTED_PARAMETERS)
@@ -53,6 +55,11 @@ class LastGoodValues:
         """Return the value that replaces an invalid one of this reloadable parameter."""
         value = self._last_good_values.get(parameter.name, parameter.default)
         return value or UNKNOWN_PATH if parameter.name == "witness" else value
+
+    def read_gateway_set(self) -> dict[str, Value]:
+        """Return the last parameters that a gateway has listened with, or {} unless all of them are known."""
+        values = valid_values(read_json(self.gateway_path), GATEWAY_SET)
+        return values if len(values) == len(GATEWAY_SET) and UNKNOWN_PATH not in values.values() else {}
 
     @property
     def config_substitute(self) -> Mapping[str, Value] | None:
@@ -77,11 +84,17 @@ def read_json(path: str) -> dict[str, object]:
 
 
 def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
-    """Return the checked values of the parameters `names` in `saved`, omitting invalid ones."""
+    """Return the checked values of the parameters `names` in `saved`, omitting invalid ones.
+
+    An invalid one of the gateway stays invalid, because the others without it could admit more clients.
+    """
     values: dict[str, Value] = {}
     for name in names:
         if name in saved:
-            with contextlib.suppress(InvalidParameter):
+            try:
                 value, parameter = saved[name], BY_NAME[name]
                 values[name] = parameter.default if value is None else parameter.check(name, value)
+            except InvalidParameter:
+                if name in GATEWAY:
+                    values[name] = UNKNOWN_PATH
     return values

@@ -348,6 +348,11 @@ class Cluster(Operator):
         line = self.lab.run(node, ["sh", "-c", script], check=False).stdout
         return line.partition(f"\0--{parameter.replace('_', '-')}\0")[2].partition("\0")[0]
 
+    def has_gateways(self) -> bool:
+        """Return whether an etcd gateway has listened on every node since the ports were set."""
+        is_saved = ["test", "-f", f"/var/lib/food/{self.resource}.gateway"]
+        return not any(self.lab.run(node, is_saved, check=False).returncode for node in self.hosts)
+
     def pending(self) -> list[str]:
         """Return the actions that the CIB shows as pending."""
         argv = ["cibadmin", "--query", "--xpath", "//node_state[@join='member']//lrm_rsc_op[@rc-code='193']"]

@@ -369,7 +369,7 @@ def test_a_certificate_near_its_end_and_an_open_etcd_port(pair: Cluster, tmp_pat
             pair.lab.run(node, ["tee", f"/etc/{name}"], input=(tmp_path / name).read_text())
     files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
     pair.operator("pcs", "resource", "update", RESOURCE, "etcd_port=2379", "etcd_local=open", *files)
-    pair.wait(lambda: all(pair.runs_with(node, "etcd_port") for node in pair.hosts), "the restarts")
+    pair.wait(pair.has_gateways, "the gateways")
     pair.settle()
     commands = {one.name: one.command for one in doctor.report(pair).findings if one.level == "warning"}
     for node in pair.hosts:

@@ -30,6 +30,7 @@ def with_gateways(cluster: Cluster) -> Iterator[None]:
     """Set the parameters once for several tests, because each change restarts all instances."""
     cluster.repair()
     with cluster.with_parameters(etcd_port=PORT):
+        cluster.wait(cluster.has_gateways, "the gateways")
         yield
     cluster.repair()
 

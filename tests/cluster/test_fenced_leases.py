@@ -55,7 +55,7 @@ def test_only_the_locks_of_a_fenced_node_pass_on(settled_pair: Cluster, readable
     with cluster.with_parameters(etcd_port=2379, fenced_leases="/locks/"), ExitStack() as stack:
         stack.callback(cluster.empty_store)
         stack.callback(cluster.repair)
-        cluster.wait(lambda: all(cluster.runs_with(node, "etcd_port") for node in cluster.hosts), "the restarts")
+        cluster.wait(cluster.has_gateways, "the gateways")
         cluster.settle()
         cluster.wait_failover_ready()
         victim, survivor = victim_and_survivor(cluster, role)

@@ -69,7 +69,7 @@ def pair(tmp_path_factory):
             for name in ("ca.pem", "node.pem", "node.key", "client.pem", "client.key"):
                 cluster.lab.run(node, ["tee", f"/etc/{name}"], input=files[name])
         cluster.set_parameters(etcd_port=2379, etcd_local="certificate", **TLS)
-        cluster.wait(lambda: all(cluster.lab.pids_of(node, GATEWAY) for node in cluster.hosts), "both restarts")
+        cluster.wait(cluster.has_gateways, "the gateways")
         wait_served(cluster)
         takeovers.wait_takeover_ready(cluster)
         for words in ("user add root:secret", "user grant-role root root", "auth enable"):

@@ -240,7 +240,7 @@ def test_a_power_loss_of_the_primary_is_survived(tmp_path, nodes):
                 cluster.lab.wait_fenced(victim)
                 late = setup(cluster, f"quota_mib={quota_mib}", "--timeout=3", node=survivor, code=None)
                 assert late["code"] == (OUTCOME_UNKNOWN if late["changed"] else UNAVAILABLE) and victim in late["error"]
-                setup(cluster, "etcd_port=2379", "--allow-restart", node=survivor, code=REFUSED)
+                setup(cluster, "port=10010", "--allow-restart", node=survivor, code=REFUSED)
                 cluster.boot(victim)
                 assert not setup(cluster, f"quota_mib={quota_mib}", node=victim)["changed"]
                 wait_served(cluster, load)
@@ -273,8 +273,10 @@ def test_each_obstacle_is_named_with_a_remedy_that_works(tmp_path):
         assert not setup(cluster)["changed"]
 
         daemons = {node: cluster.daemon(node) for node in cluster.hosts}
-        setup(cluster, "etcd_port=2379", code=REFUSED)
-        assert "etcd-group" in [step["name"] for step in setup(cluster, "etcd_port=2379", "--allow-restart")["steps"]]
+        assert "etcd-group" in [step["name"] for step in setup(cluster, "etcd_port=2379")["steps"]]
+        assert all(cluster.daemon(node) == pid for node, pid in daemons.items())
+        setup(cluster, "port=10010", code=REFUSED)
+        setup(cluster, "port=10010", "--allow-restart")
         assert all(cluster.daemon(node) != pid for node, pid in daemons.items())
         assert_ready(cluster)
 

@@ -217,10 +217,11 @@ def test_the_first_start_needs_quorum_and_every_node(cluster):
 @only_long
 def test_a_restart_needs_its_own_permission(cluster):
     cluster.load(recorded("the recipe for three nodes"))
-    cluster.setup("--yes", "etcd_port=2379", code=REFUSED)
-    result = cluster.setup("--yes", "--allow-restart", "etcd_port=2379", "failover_s=7").json()
+    assert not cluster.setup("--dry-run", "etcd_port=2379", "etcd_cert=auto").json()["changes"][0]["restarts"]
+    cluster.setup("--yes", "port=10010", code=REFUSED)
+    result = cluster.setup("--yes", "--allow-restart", "port=10010", "failover_s=7").json()
     assert [change["restarts"] for change in result["changes"]] == [["n1", "n2", "n3"], []]
-    assert cluster.resource().parameters == {"etcd_port": "2379", "failover_s": "7"}
+    assert cluster.resource().parameters == {"port": "10010", "failover_s": "7"}
 
 
 @only_long
@@ -228,7 +229,7 @@ def test_a_restart_is_refused_if_a_node_fails_during_the_question(cluster, monke
     cluster.load(recorded("the recipe for three nodes"))
     offline = """cibadmin --modify --xml-text '<node_state id="3" in_ccm="false" crmd="offline"/>'"""
     monkeypatch.setattr(command, "confirm", lambda *_: cluster.sh(offline))
-    assert "n3" in Foodctl()("setup", "etcd_port=2379", code=REFUSED).err
+    assert "n3" in Foodctl()("setup", "port=10010", code=REFUSED).err
     assert not cluster.resource().parameters
 
 

@@ -11,6 +11,7 @@ AT_THE_START = {
     "__init__.py": {"__getattr__"},
     "__main__.py": {"_import_and_run", "_print_help"},
     "gateway/__main__.py": {"main", "check"},
+    "guardian/node_certificate.py": {"_issue"},  # the guardian has loaded that module, as one of its LATE_IMPORTS
     "daemon/fence_gate_command.py": {"main"},
     "daemon/storage/checks.py": {"check_start"},  # the daemon starts a new scrubber process for this check
     "foodctl/__main__.py": {"_import_and_run"},

@@ -4,7 +4,8 @@ An invalid value does not disturb a running instance. So it may persist when foo
 once after a power loss, and that start must not fail because of it. Starts and reloads choose in the same way, so what
 the food-state node attribute says after `pcs resource update` also applies after the next start.
 
-- **A reloadable parameter** is replaced individually.
+- **The gateway's parameters** are replaced together, by food/guardian/gateway_settings.py.
+- **Any other reloadable parameter** is replaced individually.
 - **The configuration file** is replaced as a whole if it cannot be read, or has any other error. But food must
   not start empty in another directory, for which the file may have been changed. So this needs a data_dir with data.
 - **All other parameters** are refused.
@@ -29,6 +30,8 @@ from food.shared.parameter_files import (
     valid_values,
 )
 from food.shared.parameters import (
+    GATEWAY,
+    GATEWAY_ERROR,
     UNKNOWN_PATH,
     InvalidParameter,
     Parameter,
@@ -117,6 +120,8 @@ class LastGoodParameters(LastGoodValues):
                 secret = read_secret(parameters)
             except ValueError:
                 raise error from None
+        if gateway_errors := [errors.pop(name) for name in [*errors] if name in GATEWAY]:
+            parameters[GATEWAY_ERROR] = shortened(gateway_errors[0])
         warnings = [f"{shortened(error)}; using {format_setting(name, parameters)}" for name, error in errors.items()]
         return EffectiveParameters(parameters, secret, warnings)
 
@@ -165,7 +170,7 @@ def default_if_reloadable(parameter: Parameter, error: InvalidParameter) -> Valu
     return parameter.default
 
 
-def shortened(error: ValueError) -> str:
+def shortened(error: Exception) -> str:
     text = str(error)
     return text if len(text) <= ERROR_CHARS_MAX else f"{text[:ERROR_CHARS_MAX]}…"
 

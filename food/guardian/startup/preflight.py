@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator, Mapping
 
 from food.guardian import locks
+from food.guardian.daemon_process import AUTHORITY_SEED
 from food.guardian.processes import Owner
 from food.shared import parameters
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
@@ -98,7 +99,11 @@ def read_secret(resolved: Mapping[str, parameters.Value]) -> Secret | None:
 
 
 def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
-    return encryption_keys.derive(secret[0], resource, secret[1]).packet() if secret else None
+    """Return all that the guardian derives from the secret. The daemon never gets AUTHORITY_SEED."""
+    if not secret:
+        return None
+    seed = encryption_keys.derive_authority_seed(secret[0], resource)
+    return encryption_keys.derive(secret[0], resource, secret[1]).packet() | {AUTHORITY_SEED: seed.hex()}
 
 
 # Directories and log

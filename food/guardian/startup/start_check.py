@@ -17,7 +17,7 @@ from food.guardian.startup.last_good import LastGoodParameters, format_setting, 
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import read_unit_options
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
-from food.shared.parameters import CONFIG_PARAMETERS, Value
+from food.shared.parameters import CONFIG_PARAMETERS, GATEWAY, GATEWAY_ERROR, Value
 
 EVERY_S = 10.0
 
@@ -76,6 +76,9 @@ class StartCheck:
                 read_unit_options(str(running["id"]))  # only to see whether the systemd unit's options are valid
             except ValueError as error:
                 effective.warnings.append(shortened(error))
+        gateway_error = effective.parameters.get(GATEWAY_ERROR)
+        if gateway_error and gateway_error != running.get(GATEWAY_ERROR):  # the configuration file has changed
+            effective.warnings.append(f"{gateway_error}; the etcd gateway keeps its last good parameters")
         conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
         new_keys = keys_packet(effective.secret, str(running["id"]))
         # "source" is the secret's file, and "name" identifies its content.
@@ -83,6 +86,7 @@ class StartCheck:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
         changed = [name for name in CONFIG_PARAMETERS if effective.parameters[name] != running[name]]
+        changed = [name for name in changed if not gateway_error or name not in GATEWAY]
         settings = ", ".join(format_setting(name, effective.parameters) for name in changed)
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 

@@ -1,8 +1,8 @@
 """Validate the parameters against this node, at startup and for `food --check` (the agent's validate-all).
 
 `validate` rejects every error, whereas a start tolerates some. It replaces an invalid reloadable value (last_good.py).
-It leaves the address to the daemon, which waits a while for it. It leaves the certificates to the gateway, which
-reports errors in the food-state node attribute and reloads them, because a certificate must not keep the store down.
+It leaves the address to the daemon, which waits a while for it. It leaves the gateway's ports and certificates
+to the gateway, which reports errors in the food-state node attribute, because they must not keep the store down.
 Nor must the witness file, which witness_watch.py reports. Nor must a line in the unit's options that systemd skips, if
 the node has been running with it: start_check.py reports that.
 """
@@ -28,7 +28,7 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.store_location import check_location, has_store, location_file
 from food.shared.parameter_files import read_config_file
-from food.shared.parameters import BY_NAME, InvalidParameter, Port, Value, parse_arguments, resolve_parameters
+from food.shared.parameters import BY_NAME, GATEWAY, InvalidParameter, Value, parse_arguments, resolve_parameters
 from food.shared.security.encryption_keys import CLUSTER_SECRET
 from food.shared.security.witness_file import SKIP_WITNESS_VARIABLE, read_witness_file
 from food.shared.unit_options import PATH as OPTIONS_PATH
@@ -49,7 +49,7 @@ def check_start_and_find_owner(resolved: Mapping[str, Value]) -> Owner:
         read_unit_options(resource)
     owner = find_owner(str(resolved["user"]))
     check_program(resolved["daemon"])
-    _check_ports(resolved, owner)
+    _check_ports(resolved, ["port"], owner)
     record_path = location_file(resource, str(resolved["run_dir"]))
     check_location(
         record_path,
@@ -88,7 +88,7 @@ def validate(given: Mapping[str, object]) -> None:
         read_secret(resolved)  # raises if it is missing or unusable
     _check_address(str(resolved["address"] or ""))
     if owner and (resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]):
-        _check_gateway(resolved, owner)
+        check_gateway(resolved, owner)
 
 
 def validate_without_host(given: Mapping[str, object]) -> None:
@@ -156,10 +156,15 @@ def read_unit_options(resource: str) -> str:
         raise InvalidParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
 
 
-def _check_ports(resolved: Mapping[str, Value], owner: Owner) -> None:
-    for name in (name for name, parameter in BY_NAME.items() if isinstance(parameter.check, Port)):
+def _check_ports(resolved: Mapping[str, Value], names: list[str], owner: Owner) -> None:
+    for name in names:
         port = int(resolved[name] or PRIVILEGED_PORTS)
-        if port < PRIVILEGED_PORTS and owner.uid and not resolved["daemon"] and port < (first := _first_free_port()):
+        if (
+            port < PRIVILEGED_PORTS
+            and owner.uid
+            and not resolved.get("daemon")
+            and port < (first := _first_free_port())
+        ):
             raise InvalidParameter(f"{name} is {port}: user {owner.name} may listen only on ports {first} and above")
 
 
@@ -186,16 +191,17 @@ def _check_address(address: str) -> None:
 
 def gateway_options(resolved: Mapping[str, Value]) -> list[str]:
     """Return the gateway's arguments for the parameters that it uses."""
-    arguments = ["--port", str(resolved["etcd_port"] or 0)]
-    for name, parameter in BY_NAME.items():
-        value = resolved[name]
-        if parameter.gateway_option and value is not None and value is not False:
-            arguments += [parameter.gateway_option] if value is True else [parameter.gateway_option, str(value)]
+    arguments = [] if resolved["etcd_port"] else ["--port", "0"]
+    for name in GATEWAY:
+        option, value = BY_NAME[name].gateway_option, resolved[name]
+        if value is not None and value is not False:
+            arguments += [option] if value is True else [option, str(value)]
     return arguments
 
 
-def _check_gateway(resolved: Mapping[str, Value], owner: Owner) -> None:
+def check_gateway(resolved: Mapping[str, Value], owner: Owner) -> None:
     """Run the gateway with --check as the daemon's user, to verify that it can load its modules and certificates."""
+    _check_ports(resolved, ["etcd_port", "metrics_port"], owner)
     argv = [*package_command("food.gateway"), "--check", "--daemons", "", *gateway_options(resolved)]
     status, message = _run_as(owner, argv)
     if status:

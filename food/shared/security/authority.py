@@ -18,14 +18,13 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from food.shared.security.encryption_keys import SALT, hkdf
+from food.shared.security.encryption_keys import derive_authority_seed
 
 if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-SEED_BYTES = 48  # 16 more than a key has, which makes the bias of the modulo negligible
 NOT_BEFORE = datetime(1970, 1, 1, tzinfo=UTC)  # where a clock without a battery starts; rustls refuses earlier dates
 NOT_AFTER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280's value for "never expires"
 COMMON_NAME_BYTES_MAX = 64
@@ -48,10 +47,19 @@ class Authority:
     """The CA of one Pacemaker resource."""
 
     def __init__(self, secret: bytes, resource: str) -> None:
+        self._set_key(derive_authority_seed(secret, resource))
+
+    @classmethod
+    def from_seed(cls, seed: bytes) -> Authority:
+        """Return the CA for a caller that has kept only the result of `derive_authority_seed`."""
+        authority = cls.__new__(cls)
+        authority._set_key(seed)
+        return authority
+
+    def _set_key(self, seed: bytes) -> None:
         from cryptography import x509
         from cryptography.hazmat.primitives.asymmetric import ec
 
-        seed = hkdf(secret, SALT, f"food 1 TLS CA {resource}".encode(), SEED_BYTES)
         self._key = ec.derive_private_key(int.from_bytes(seed) % (P256_ORDER - 1) + 1, ec.SECP256R1())
         identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()).digest
         self.name = f"food cluster CA {identifier[:8].hex()}"

@@ -24,6 +24,7 @@ CLUSTER_SECRET = "/etc/corosync/authkey"
 TRUSTED_USER, TRUSTED_GROUP = "hacluster", "haclient"
 SALT = b"food"
 SHA256_BYTES = 32
+AUTHORITY_SEED_BYTES = 48  # 16 more than a P-256 key has, which makes the bias of the modulo negligible
 
 
 class KeyMissing(ValueError):
@@ -106,6 +107,11 @@ def derive(secret: bytes, resource: str, source: str) -> DaemonKeys:
         for purpose, size in (("CURVE node", KEY_BYTES), ("CURVE client", KEY_BYTES), ("name", 4))
     )
     return DaemonKeys(node, client, name.hex(), source)
+
+
+def derive_authority_seed(secret: bytes, resource: str) -> bytes:
+    """Derive the seed of the key of a resource's certificate authority (authority.py). Only root may hold it."""
+    return hkdf(secret, SALT, f"food 1 TLS CA {resource}".encode(), AUTHORITY_SEED_BYTES)
 
 
 # --- The secret's file ---

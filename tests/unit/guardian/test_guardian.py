@@ -95,7 +95,7 @@ def test_food_state_names_a_node_list_with_which_food_would_not_start_again(tmp_
 
 def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
     guardian, own = new(tmp_path), f"{tmp_path}/client.sock"
-    guardian.parameters["etcd_port"] = 2379
+    guardian.gateway_settings.configure(guardian.parameters | {"etcd_port": 2379})
     guardian.daemon.pid, guardian.reconciler.phase = 1, "up"
     guardian.daemon_link.addresses = {"n1": "10.0.0.1,fd00::1", "n2": "10.0.0.2,fd00::2"}
     assert {f"{own},10.0.0.2:10001,[fd00::2]:10001", "10.0.0.1,fd00::1"} <= {*guardian.gateway_command()}

@@ -8,7 +8,8 @@ import pytest
 
 from food.guardian.startup import last_good
 from food.pacemaker.parameters import resolve
-from food.shared.parameters import BY_NAME, CONFIG_PARAMETERS, InvalidParameter, format_value
+from food.shared.parameter_files import GATEWAY_SET
+from food.shared.parameters import BY_NAME, CONFIG_PARAMETERS, GATEWAY_ERROR, InvalidParameter, format_value
 
 TEXTS = ("0", "off", "None", "-1", "+2000", "02000", "2000", "2000ms", "2_000", "1e3", "INFINITY", "YES", "/a/", "::1")
 SAVED = {"takeover_ms": 1000, "failover_s": 30, "witness": "/w", "fenced_leases": "/locks/", "key_file": "/k"}
@@ -34,8 +35,17 @@ def test_foodctl_and_the_guardian_agree_on_every_value(base, tmp_path):
         except InvalidParameter:
             assert found.fatal and name not in found.values, (name, text, source)
         else:
-            expected = format_value(running.parameters[name]), len(running.warnings), []
+            is_off = GATEWAY_ERROR in running.parameters
+            expected = "" if is_off else format_value(running.parameters[name]), len(running.warnings) + is_off, []
             assert (found.values.get(name, ""), len(found.replaced), found.fatal) == expected, (name, text, source)
+
+
+def test_an_invalid_value_of_the_gateway_means_its_last_good_set(base, tmp_path):
+    saved = {name: BY_NAME[name].default for name in GATEWAY_SET} | {"etcd_port": 2379, "etcd_local": "open"}
+    (tmp_path / "data.gateway").write_text(json.dumps(saved))
+    (tmp_path / "food.toml").touch()
+    found = resolve("food", base | {"etcd_port": "2380", "etcd_local": "grup", "metrics_port": "2381"})
+    assert found.values == base | {"etcd_port": "2379", "etcd_local": "open"} and found.replaced
 
 
 def test_a_broken_configuration_file_does_not_turn_the_takeover_off(base, tmp_path):

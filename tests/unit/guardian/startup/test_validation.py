@@ -66,6 +66,15 @@ def refusal(given):
     return texts[1][0]
 
 
+def gateway_refusal(given):
+    """Assert that validate-all refuses `given`, and that a start leaves the gateway off. Return the reason."""
+    with pytest.raises(InvalidParameter) as caught:
+        validate(given)
+    guardian = Guardian(given, foreground=True)
+    assert not guardian.gateway_settings.in_effect and str(caught.value) in guardian.conditions()[0].text
+    return str(caught.value)
+
+
 @pytest.mark.parametrize("name", CONFIG_PARAMETERS)
 def test_an_empty_value_in_the_configuration_file_means_unset(given, name):
     assert accepted(given(f'{name} = ""\n'.encode())) == accepted(given())
@@ -117,7 +126,6 @@ def test_the_configuration_file_is_read_however_it_was_saved(given, form):
         (b"data_dir = /srv\n", 'data_dir = "/srv/food"'),
         pytest.param(b"port = " + b"[" * 20_000, "nested", id="nested"),
         pytest.param(b"#" * (2**20 + 1), "1 MiB", id="large"),
-        (b"etcd_port = 10001\n", "9999 to 10001"),
     ],
 )
 def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, config, words):
@@ -125,7 +133,7 @@ def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, con
 
 
 def test_parameters_are_validated_together_wherever_each_is_set(given):
-    assert "2378 to 2380" in refusal(given(b"port = 2378\n", etcd_port="2379"))
+    assert "2378 to 2380" in gateway_refusal(given(b"port = 2378\n", etcd_port="2379"))
     split = given(b'port = 20000\netcd_key = "/k"\netcd_ca = "/a"\n', etcd_cert="/c", etcd_port="10001")
     assert Guardian(split, foreground=True).parameters["etcd_key"] == "/k"
 
@@ -146,8 +154,10 @@ def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypa
 def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch):
     assert "not food's" in refusal(given(user="nobody", data_dir="/etc"))
     monkeypatch.setattr(validation, "FIRST_FREE_PORT", "/nowhere")
-    for name in ("port", "etcd_port"):
-        assert re.search(f"{name} is 443.*1024", refusal(given(user="nobody", **{name: "443"})))
+    assert re.search(r"port is 443.*1024", refusal(given(user="nobody", port="443")))
+    with pytest.raises(InvalidParameter, match=r"etcd_port is 443.*1024"):
+        validate(given(user="nobody", etcd_port="443"))
+    Guardian(given(user="nobody", etcd_port="443"), foreground=True)  # only the gateway fails
     assert accepted(given(port="443"))["port"] == 443, "root may"
 
 

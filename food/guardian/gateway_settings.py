@@ -1,0 +1,188 @@
+"""Choose the gateway's parameters, which are kept or replaced as one set (protocol.md, G5).
+
+Invariant: the gateway runs with a set that the operator has configured as a whole, or not at all. Replacing a single
+invalid value would fail open: without its mistyped `etcd_crl`, a set admits revoked clients.
+
+A new set replaces the present one only if it passes a trial in a child process. A file beside data_dir holds the last
+set that a gateway has listened with, for a start that finds the configured one unusable.
+"""
+
+import errno
+import os
+import signal
+import socket
+from collections.abc import Callable, Mapping
+
+from food.conditions.catalog import Code, Condition
+from food.guardian.child_task import COMMAND_S_MAX, ChildTask
+from food.guardian.processes import Owner
+from food.guardian.startup.last_good import WRITE_RETRY_S, WRITTEN, shortened, write_json
+from food.guardian.startup.preflight import StartRefused
+from food.guardian.startup.validation import check_gateway
+from food.shared.files.durable import sync_parent
+from food.shared.parameter_files import GATEWAY_SET, LastGoodValues
+from food.shared.parameters import AUTO, GATEWAY_ERROR, Value
+from food.shared.security.encryption_keys import INSECURE
+
+TRIAL_EVERY_S = 10.0  # while the configured set fails, because its files may still be on their way
+PASSED = "passed"
+
+Settings = Mapping[str, Value]  # a value for each name in GATEWAY_SET; empty if the gateway is off
+
+
+def ports_of(settings: Settings) -> set[int]:
+    return {int(port) for name in ("etcd_port", "metrics_port") if (port := settings.get(name))}
+
+
+def needs_certificates(settings: Settings) -> bool:
+    is_plain = settings.get("plaintext") == INSECURE and settings["etcd_local"] == "open"
+    return bool(settings.get("etcd_port") and settings["etcd_cert"]) and not is_plain
+
+
+class GatewaySettings:
+    def __init__(self, last_good: LastGoodValues, owner: Owner, log: Callable[[str, str], None]) -> None:
+        self._path, self._owner, self._log = last_good.gateway_path, owner, log
+        self._chosen: Settings = last_good.read_gateway_set()
+        self._saved: Settings | None = self._chosen  # the file's content; None if it is unknown
+        self._wanted: Settings | None = None  # the configured set; None if it is invalid
+        self._error = ""  # why it is not the chosen one
+        self._logged: Condition | None = None
+        self._has_decided = False  # until then, a start must not open what the operator may have closed since
+        self._task = ChildTask()  # a trial, or a write of the file
+        self._tried: Settings | None = None  # by the task, if that is a trial
+        self._trial_at = self._write_at = 0.0
+
+    @property
+    def in_effect(self) -> Settings:
+        return self._chosen if self._has_decided else {}
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the configured set has yet to pass or fail its trial."""
+        return self._wanted != self._chosen and not self._error
+
+    @property
+    def expects_gateway(self) -> bool:
+        return bool(self.in_effect or self._wanted)
+
+    @property
+    def condition(self) -> Condition | None:
+        if not self._error:
+            return None
+        if self.in_effect:
+            return Code.SETTING_REPLACED(detail=f"{self._error}; the etcd gateway keeps its last good parameters")
+        return Code.GATEWAY_DOWN(cause=self._error)
+
+    def configure(self, parameters: Mapping[str, Value]) -> None:
+        """Take note of the parameters of a start or a reload."""
+        if parameters["plaintext"] == INSECURE and self._chosen.get("etcd_cert") == AUTO:
+            self._chosen = {}  # there is no secret to derive its certificates from
+        wanted = {name: parameters[name] for name in GATEWAY_SET} if ports_of(parameters) else {}
+        if GATEWAY_ERROR in parameters:
+            self._wanted = None
+            self._decide(str(parameters[GATEWAY_ERROR]))
+        elif wanted == self._chosen or not self._chosen:  # a trial would protect no open port
+            self._wanted = wanted
+            self._decide("")
+        elif wanted != self._wanted:
+            self._wanted = wanted
+            self._error, self._trial_at = "", 0.0
+
+    def _decide(self, error: str) -> None:
+        self._error, self._has_decided = error, True
+        if not error:
+            assert self._wanted is not None
+            self._chosen = self._wanted
+
+    def begin_if_due(self, addresses: list[str], is_listening: bool, now: float) -> None:
+        """Fork the write of the file or the trial that is due. Call this in every loop iteration.
+
+        `is_listening` says that a gateway serves all of the set `in_effect`.
+        """
+        if (condition := self.condition) != self._logged:
+            self._logged = condition
+            if condition:
+                self._log("error", condition.text)
+        if self._task.is_running:
+            return
+        wanted = self._wanted
+        to_save = self._chosen if is_listening or self._chosen == self._saved else {}
+        if to_save != self._saved and now >= self._write_at:
+            if self._task.start(lambda: _save(self._path, to_save)):
+                self._saved, self._tried = to_save, None
+        elif wanted is not None and wanted != self._chosen and now >= self._trial_at:
+            self._tried, self._trial_at = wanted, now + TRIAL_EVERY_S
+            self._task.start(lambda: self._try(wanted, addresses))
+
+    def on_child_exit(self, pid: int, now: float) -> bool:
+        """Handle the end of a trial or a write, and return whether `pid` was that."""
+        result = self._task.on_child_exit(pid)
+        if result is None:
+            return False
+        if self._tried is None:
+            if result != WRITTEN:
+                self._log("warning", f"{self._path} cannot be written ({result or 'killed'}): retrying")
+                self._saved, self._write_at = None, now + WRITE_RETRY_S
+            return True
+        if result in (PASSED, ""):
+            self._saved = None
+        if self._tried == self._wanted != self._chosen:
+            self._on_trial(result)
+        return True
+
+    def _on_trial(self, result: str) -> None:
+        if result == PASSED or not self._wanted:
+            self._decide("")
+        elif not result:  # that says nothing about the set, so it is no reason to go back to an older one
+            self._error = "the trial of the gateway's new parameters did not finish: check the disks and free memory"
+        else:
+            self._decide(result)
+
+    def cancel(self) -> None:
+        if self._tried is not None:  # a write may finish
+            self._task.cancel()
+
+    def _try(self, wanted: Settings, addresses: list[str]) -> str:
+        """Return why no gateway could serve this set, or else remove the file and return PASSED. Runs in the child."""
+        _prepare_trial()
+        try:
+            if wanted:
+                check_gateway(wanted, self._owner)
+        except (StartRefused, OSError, ValueError) as error:
+            return shortened(error)
+        for port in ports_of(wanted) - ports_of(self._chosen):
+            for address in addresses:
+                if _is_in_use(address, port):
+                    return f"port {port} is in use on {address}: free it, or change etcd_port or metrics_port"
+        _save(self._path, {})  # first, or a power loss could bring back a set that was replaced for being too open
+        return PASSED
+
+
+def _prepare_trial() -> None:
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(COMMAND_S_MAX)
+    for _ in range(2):  # the pipe of `check_gateway` must not get the number of a standard stream
+        os.open(os.devnull, os.O_RDWR)
+
+
+def _is_in_use(address: str, port: int) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            trial.bind((address, port))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE  # the node need not have a virtual IP at the moment
+    return False
+
+
+def _save(path: str, settings: Settings) -> str:
+    """Write the file, or remove it for an empty set. Return WRITTEN, or an error message."""
+    if settings:
+        return write_json(path, settings)
+    try:
+        os.unlink(path)
+        sync_parent(path)
+    except OSError as error:
+        if error.errno != errno.ENOENT:
+            return str(error.strerror)
+    return WRITTEN
