@@ -73,6 +73,7 @@ def options(tmp_path, monkeypatch):
     "data",
     [
         b'FOOD_OPTIONS="--port 10002"',
+        b'# C:\\\\\nFOOD_OPTIONS="--port 10002"',
         b"FOOD_OPTIONS='--port 10002'\r\n",
         b"  FOOD_OPTIONS = --port 10002  \n",
         b'FOOD_OPTIONS="--port \\\n10002"\n',
@@ -94,6 +95,7 @@ def test_the_units_options_are_read_as_systemd_reads_them(options, data):
         ('FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"), "UTF-16"),
         (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1.*comment"),
         (b'FOOD_OPTIONS="--port 10002"\nOWNER=J\xf6rg\n', "line 2 .*UTF-8"),
+        (b'# C:\\\nFOOD_OPTIONS="--port 10002"', "line 2 .*backslash"),
         (b"port=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
         (b"export FOOD_PORT=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
         (b'FOOD_OPTIONS="--port 10002"\n--data-dir /srv\n', 'line 2 .*FOOD_OPTIONS="--data-dir'),
