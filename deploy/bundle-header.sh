@@ -33,7 +33,7 @@ while [ $# -gt 0 ]; do
             ;;
         -h | --help)
             echo "$usage"
-            echo "Install or upgrade food $version, for Python $python_version on $arch. Run it as root. It starts nothing."
+            echo "Install or upgrade food $version, for Python $python_version on $arch. Run it as root. It does not start food."
             exit 0
             ;;
         *) fail "$1 is not an option; $usage" 2 ;;

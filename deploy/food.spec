@@ -63,6 +63,8 @@ systemd-tmpfiles --create food.conf
 /usr/lib/food
 /usr/lib/ocf/resource.d/food
 /usr/lib/systemd/system/food@.service
+/usr/lib/systemd/system/food-backup.service
+/usr/lib/systemd/system/food-backup.timer
 /usr/lib/systemd/system/food-backup@.service
 /usr/lib/systemd/system/food-backup@.timer
 /usr/lib/systemd/system/food-witness.service

@@ -1,4 +1,4 @@
-"""Report faults of the cluster's fence devices, fencing levels and quorum device, and of its mail, as conditions.
+"""Report faults of the cluster's fencing, quorum device and mail, and overdue backups, as conditions.
 
 Invariant: the guardian does not interpret that configuration. A child process runs the doctor's own checks
 (food/pacemaker/checks/fencing_health.py), so `foodctl check` agrees with the doctor. That process is expensive, so
@@ -58,9 +58,14 @@ class FencingWatch:
     def conditions(self) -> list[Condition]:
         return [*self._faults, Code.FENCING_UNCHECKED()] if self._failures >= FAILURES_MAX else self._faults
 
+    @property
+    def _is_urgent(self) -> bool:
+        """Whether a condition needs frequent checks. An overdue backup lasts for hours, and its end changes the CIB."""
+        return any(condition.code is not Code.BACKUP_OVERDUE for condition in self.conditions)
+
     def begin_if_due(self, other_members: list[str], parameters: Mapping[str, Value], now: float) -> None:
         """Begin the next round if it is due, or record that the running one is overdue."""
-        interval_s = FAULT_EVERY_S if self._faults else EVERY_S
+        interval_s = FAULT_EVERY_S if self._faults and self._is_urgent else EVERY_S
         must_read_cib = not self._cib_inputs or self._reading.is_outdated(now)
         if self._task.is_running:
             # Otherwise, a starved or hung command would leave `check` at OK for minutes after a fault.
@@ -131,4 +136,4 @@ class FencingWatch:
         if 0 < self._failures < FAILURES_MAX:
             return  # the next round tries again
         self._checked_inputs = self._inputs
-        self._expires_at = now + (FAULT_AGE_S_MAX if self.conditions else RESULT_AGE_S_MAX)
+        self._expires_at = now + (FAULT_AGE_S_MAX if self._is_urgent else RESULT_AGE_S_MAX)

@@ -17,7 +17,8 @@ def parser(prog: str = "food install") -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog=prog,
         description="Installs the resource agent, the commands, the systemd unit, the man pages and the user food on"
-        " this node. Run it as root, and again after every upgrade with pip. It starts nothing.",
+        " this node. Run it as root, and again after every upgrade with pip. It starts only the timer for"
+        " nightly backups.",
         epilog="Example: /opt/food/bin/food install",
         allow_abbrev=False,
     )

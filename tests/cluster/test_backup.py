@@ -173,7 +173,7 @@ def test_the_timer_uploads_with_rclone_and_another_node_restores_from_there(sett
         shell(f"rclone --config {configuration} config create storage alias remote={storage}")
         shell(add_encryption)
         assert shell(f"stat --format=%a {configuration}") == "600\n"
-        script = install_and_try.replace("systemctl", "systemctl --user")
+        script = install_and_try.replace("systemctl start food-backup", "systemctl --user start food-backup@food")
         assert ".backup" in shell(f"set -e; cd {ROOT}/deploy/recipes; {script}", env=HOME)
         (first,) = uploaded()
 

@@ -1039,11 +1039,17 @@ def witness_addresses(sample):
     _addresses_of(file, str(sample / "data.witness-addresses"), False)
 
 
+def schedule_record(clone, node):
+    try:
+        from food.pacemaker.schedule_record import ScheduleRecord
+    except ImportError:  # 0.11.0 and older
+        from food.foodctl.backups.schedule_record import ScheduleRecord
+    return ScheduleRecord(clone, node, NOW_S, 26, True)
+
+
 def backup_record(sample):
     """Write the cluster property that records a scheduled backup which n3 has made at NOW_S."""
-    from food.foodctl.backups.schedule_record import ScheduleRecord
-
-    record = ScheduleRecord("food", "n3", NOW_S, 26, True)
+    record = schedule_record("food", "n3")
     write_fields(sample / "backup-record.json", {"name": record.property_name, "value": record.format()})
 
 
@@ -1070,7 +1076,6 @@ def timeline(sample):
 
 def recorded_cib(sample):
     """Write a CIB whose clone has had data, and in which n2 has recorded a scheduled backup at NOW_S."""
-    from food.foodctl.backups.schedule_record import ScheduleRecord
     from food.guardian.controllers.clone_record import set_clone_record
     from food.pacemaker import cli
     from food.pacemaker.tools import Instance
@@ -1079,7 +1084,7 @@ def recorded_cib(sample):
     environment = cli.environment() | {"CIB_file": str(sample / "cib.xml")}
     with mock.patch.object(cli, "environment", return_value=environment):
         cli.run(*set_clone_record(Instance("food"), "food-clone"))
-        ScheduleRecord("food-clone", "n2", NOW_S, 26, True).store()
+        schedule_record("food-clone", "n2").store()
 
 
 def poll_reply_with_last_run(sample):

@@ -8,10 +8,10 @@ from scores.scheduler import SAVED
 from support.cib_file import use_cib_file
 from support.marks import only_long
 
-from food.foodctl.backups.schedule_record import ScheduleRecord, read_schedule_records
 from food.guardian.controllers.clone_record import get_clone, parse_clone, set_clone_record
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib
+from food.pacemaker.schedule_record import ScheduleRecord, read_schedule_records
 from food.pacemaker.tools import Instance
 
 RECORD = ScheduleRecord("food", "n2", 1_800_000_000, 26, is_uploaded=True)

@@ -161,8 +161,8 @@ def from_history(options: argparse.Namespace) -> int:
             except Compacted as error:
                 command = _command(options, "FILE")
                 raise Refused(
-                    f"{error}. For older keys, use a backup: {command}. Scheduled backups are in /var/backups/food"
-                    " by default, on the node that makes them"
+                    f"{error}. For older keys, use a backup: {command}. Each node has its nightly backups in"
+                    " /var/backups/food-nightly by default"
                 ) from None
         code = _restore(options, client, source, files, kept_path)
         if not code and not (options.missing or options.without):  # the file may be the only copy of keys left out

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterator, Sequence
 
 from food.foodctl.setup.plan import Plan
@@ -11,9 +10,7 @@ from food.pacemaker.checks.finding import DANGER, Finding
 from food.pacemaker.facts import drill_times
 from food.pacemaker.facts.model import Facts
 from food.pacemaker.parameters import parameters_of
-from food.shared.files.backup_status import BACKUP_STATUS_FILE
-
-ENABLED_TIMER = "/etc/systemd/system/timers.target.wants/food-backup@{}.timer"
+from food.shared.files.backup_status import SYSTEMD_RUNS, has_own_schedule
 
 
 def plan_lines(plan: Plan, *, with_commands: bool) -> list[str]:
@@ -75,10 +72,8 @@ def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
         yield "etcd-group", "On every node, let the users of etcd's clients in: usermod --append --groups food USER"
     if others and (text := _fencing_test(facts)):
         yield "fencing-test", text
-    if not any(os.path.lexists(path.format(name)) for path in (ENABLED_TIMER, BACKUP_STATUS_FILE)):
-        unit = shlex.quote(f"food-backup@{name}")
-        command = f"mkdir -p /var/backups/food && systemctl start {unit} && systemctl enable --now {unit}.timer"
-        yield "backups", f"Schedule backups, unless another node makes them (handbook/guides/backup.md): {command}"
+    if not os.path.isdir(SYSTEMD_RUNS) and not has_own_schedule(name):
+        yield "backups", "Without systemd, this node makes no backups: schedule them (handbook/guides/backup.md)"
 
 
 def _fencing_test(facts: Facts) -> str:

@@ -16,7 +16,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import read_unit_options
-from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
+from food.shared.files.backup_status import judge_backups
 from food.shared.parameters import CONFIG_PARAMETERS, GATEWAY, GATEWAY_ERROR, Value
 
 EVERY_S = 10.0
@@ -27,6 +27,7 @@ class StartCheck:
         self._last_good = last_good
         self._task = ChildTask()
         self._check_at = 0.0
+        self._started_at = time.monotonic()
         self.backup_made_s: int | None = None  # the Unix time of this node's last scheduled backup
         self._is_outdated = False  # the running check uses parameters that have changed since
 
@@ -40,7 +41,8 @@ class StartCheck:
         """
         if now >= self._check_at and not self._task.is_running:
             self._check_at, self._is_outdated = now + EVERY_S, False
-            self._task.start(lambda: _pack_with_backup(self._conditions(given, running, keys), str(running["id"])))
+            uptime_s = now - self._started_at
+            self._task.start(lambda: _pack_with_backup(self._conditions(given, running, keys), running, uptime_s))
 
     def expedite(self) -> None:
         """Make the check of whether food could restart due now, because the parameters have changed.
@@ -91,9 +93,11 @@ class StartCheck:
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 
 
-def _pack_with_backup(conditions: list[Condition], clone: str) -> str:
+def _pack_with_backup(conditions: list[Condition], running: Mapping[str, Value], uptime_s: float) -> str:
     """Return the check's result: `conditions`, any warning about scheduled backups, and the time of the last one."""
-    warning, applies_from_s, made_s = read_backup_status(BACKUP_STATUS_FILE.format(clone)) or ("", 0.0, None)
-    if warning and time.time() >= applies_from_s:
+    clone = str(running["id"])
+    is_found_by_timer = running["run_dir"] == f"/run/food/{clone}"
+    warning, made_s = judge_backups(clone, time.time() - uptime_s if is_found_by_timer else None)
+    if warning:
         conditions = [*conditions, Code.BACKUP_FAILED(detail=warning)]
     return json.dumps([[(str(condition.code), condition.text) for condition in conditions], made_s])

@@ -123,7 +123,7 @@ NEEDS = (
     Need("The agent and the network of a [virtual IP](../guides/configure.md#add-a-virtual-ip)", "follower-stranded"),
     Need("[Open ports in firewalld](../guides/install.md#open-the-ports-in-firewalld)", "firewall"),
     Need("The program of each alert", "no-alert-agent"),
-    Need("[Scheduled backups](../guides/backup.md#schedule-backups) with their settings and upload", "backups-ended"),
+    Need("[Its own schedule of backups](../guides/backup.md#schedule-backups), and their upload", "backups-ended"),
     Need("[A drill](../guides/monitoring.md#test-and-measure-the-fencing),"
          " if the cluster still counts that of the old machine", "drill-outdated"),
     Need("The fence devices' password scripts and identity files", "node-lacks"),

@@ -34,6 +34,8 @@ def test_install_works_and_is_removed_only_once_no_guardian_runs(tmp_path: Path)
         ls /usr/local/lib/food/food/guardian/__pycache__ | grep -q guardian
         systemd-analyze verify /usr/local/lib/systemd/system/food@a.service
         [ -e /usr/local/lib/systemd/system/food@.service ]
+        systemd-analyze verify /usr/local/lib/systemd/system/food-backup.timer
+        [ "$(systemctl is-enabled food-backup.timer)" = enabled ]
         [ -e /etc/needrestart/conf.d/food-local.conf ]
         runuser -u nobody -- test -x /usr/lib/food/alert-agent
         ls /usr/lib/firewalld/services/food.xml /usr/lib/firewalld/services/food-client.xml
@@ -51,6 +53,7 @@ def test_install_works_and_is_removed_only_once_no_guardian_runs(tmp_path: Path)
         [ ! -e /etc/needrestart/conf.d/food-local.conf ]
         [ ! -e /usr/lib/firewalld/services/food.xml ]
         [ ! -e /usr/lib/food ]
+        [ -z "$(find /etc/systemd -name 'food*')" ]
         [ -z "$(find /usr/local/share -name '*food*')" ]
         [ ! -e /var/lib/food ]
         (! getent passwd food)

@@ -81,6 +81,13 @@ def test_a_repair_is_noticed_sooner_than_a_fault(node):
 
 
 @only_long
+def test_an_overdue_backup_does_not_make_the_checks_run_more_often(node):
+    assert node.poll(cib='<cib epoch="2"/>', result='[["backup_overdue", "n2"]]') == [Code.BACKUP_OVERDUE]
+    assert node.poll(2 * fencing_watch.FAULT_AGE_S_MAX, result="[]") == [Code.BACKUP_OVERDUE]
+    assert node.poll(cib='<cib epoch="3"/>') == []
+
+
+@only_long
 def test_a_failed_command_ends_no_warning_and_lasting_failures_are_reported(node):
     node.peers = ["n2", "n3"]
     assert node.poll(result=FAULT) == node.poll(cib="") == [Code.FENCE_RACE_UNSAFE]

@@ -130,6 +130,8 @@ def test_failed_backup_changes_no_files_and_is_reported(series):
         (b"OVERDUE=50", True),
         (b"# export KEEP=90\r\nKEEP = 2\r\nexport KEEP\r\nTMPDIR=/srv\r\n", False),
         (b"export KEEP=2", False),
+        (b"# see \\\\server\\policies\\\nKEEP=90", True),
+        (b"# this systemd has read the next line \\\nKEEP=2", False),
     ],
 )
 def test_settings_that_systemd_ignores_are_found(tmp_path, monkeypatch, text, is_ignored):
@@ -205,6 +207,20 @@ def test_an_unfinished_run_raises_the_alarm_only_after_the_time_for_its_upload(s
     with mock.patch.object(Writer, "finish", side_effect=SystemExit(143)):
         series.run()
     assert not series.trouble(4.9) and "finished" in series.trouble(5.1)
+
+
+def test_an_interrupted_upload_counts_as_failed_at_once(series):
+    install_uploader(f"kill $PPID; exec sleep {HOUR_S}")
+    assert series.run()[0] == 130 and "interrupted" in series.trouble()
+
+
+def test_the_node_leaves_it_to_the_cluster_to_report_a_recorded_schedule_as_overdue(series):
+    with mock.patch.object(alarm.Alarm, "record_in_cluster", return_value=True):
+        series.run()
+    assert not series.trouble(27)
+    with mock.patch.object(Writer, "finish", side_effect=SystemExit(143)):
+        series.run()
+    assert "finished" in series.trouble(2)
 
 
 def test_a_protected_link_to_the_upload_program_is_followed(series):
@@ -375,7 +391,8 @@ def test_foodctl_and_the_daemon_agree_on_the_reserve():
 
 @only_long
 def test_the_timers_hour_exists_on_every_day_in_every_time_zone():
-    hour = int(re.search(r"^OnCalendar=\*-\*-\* (\d\d):00$", (ROOT / "deploy/food-backup@.timer").read_text(), re.M)[1])
+    timers = "".join(path.read_text() for path in ROOT.glob("deploy/*.timer"))
+    (hour,) = {*map(int, re.findall(r"^OnCalendar=\*-\*-\* (\d\d):00$", timers, re.M))}
     days = [datetime(2027, 1, 1, hour) + timedelta(days) for days in range(365)]
     zones = [*map(zoneinfo.ZoneInfo, zoneinfo.available_timezones())]
     assert zones, "install tzdata"

@@ -11,7 +11,6 @@ import pwd
 import subprocess
 from collections.abc import Iterator
 
-from food.foodctl.backups.schedule_record import read_schedule_records
 from food.foodctl.backups.upload import UPLOAD_PROGRAM
 from food.foodctl.doctor.checks.backups import backups_ended
 from food.pacemaker import mail_alert
@@ -21,7 +20,8 @@ from food.pacemaker.facts import drill_times, fence_devices
 from food.pacemaker.facts.drill_result import JOURNAL_FILE, Verdict
 from food.pacemaker.facts.locations import may_run
 from food.pacemaker.facts.model import Facts
-from food.shared.files.backup_status import BACKUP_STATUS_FILE
+from food.pacemaker.schedule_record import read_schedule_records
+from food.shared.files.backup_status import BACKUP_STATUS_FILE, NIGHTLY_STATUS_FILE
 
 FENCE_FILE_PARAMETERS = ("identity_file", "passwd_script", "password_script")
 ALERT_USER = "hacluster"
@@ -83,7 +83,8 @@ def _backups(facts: Facts) -> Iterator[Finding]:
                 continue
             uploader = UPLOAD_PROGRAM.format(record.clone)
             lacks_uploader = record.is_uploaded and not os.path.lexists(uploader)
-            if not os.path.lexists(BACKUP_STATUS_FILE.format(record.clone)):
+            has_nightly_upload = record.is_uploaded and os.path.lexists(NIGHTLY_STATUS_FILE.format(record.clone))
+            if not has_nightly_upload and not os.path.lexists(BACKUP_STATUS_FILE.format(record.clone)):
                 also = f", nor the upload program {uploader}" if lacks_uploader else ""
                 yield backups_ended(record, f"this machine has no record of that schedule{also}")
             elif lacks_uploader:

@@ -15,7 +15,6 @@ from support.marks import only_long
 from support.paths import ROOT
 
 from food.conditions.catalog import Code
-from food.foodctl.backups.schedule_record import ScheduleRecord, read_schedule_records
 from food.foodctl.doctor.checks import backups
 from food.foodctl.doctor.checks.host import local_files
 from food.foodctl.doctor.finding import MEANINGS
@@ -24,6 +23,7 @@ from food.pacemaker.cib import Cib
 from food.pacemaker.facts.drill_result import Result, Verdict
 from food.pacemaker.facts.drill_times import config_digest
 from food.pacemaker.facts.model import Facts, FoodResource, food_resources
+from food.pacemaker.schedule_record import ScheduleRecord, overdue_conditions, read_schedule_records
 
 MADE_S = 1_800_000_000
 RECORD = f"clone=food node=n2 made={MADE_S} overdue_h=26 uploaded=1"  # later versions must keep reading this
@@ -52,6 +52,7 @@ def facts_with(monkeypatch, tmp_path):
     """Provide a function that returns the facts on n2, which has all its files."""
     for constant, name in (("BACKUP_STATUS_FILE", "note"), ("UPLOAD_PROGRAM", "upload"), ("JOURNAL_FILE", "drill")):
         monkeypatch.setattr(local_files, constant, str(tmp_path / name))
+    monkeypatch.setattr(local_files, "NIGHTLY_STATUS_FILE", str(tmp_path / "nightly"))
     monkeypatch.setattr(local_files, "ALERT_USER", "root")  # no other user may enter tmp_path
     for name in FILES:
         (tmp_path / name).touch(0o755)
@@ -107,8 +108,14 @@ def test_overdue_backups_are_reported_once(facts_with, tmp_path):
     facts = replace(facts_with(), now=MADE_S + 27 * 3600)
     (tmp_path / "note").unlink()
     assert names(facts) == ["backups-ended"]
-    alarm = ("n2", Code.BACKUP_FAILED(detail="scheduled backup is overdue"))
-    assert names(replace(facts, foods=[facts.foods[0]._replace(conditions=[alarm])])) == []
+    assert [one.code for one in overdue_conditions(facts.cib, "food", facts.now)] == [Code.BACKUP_OVERDUE]
+    assert overdue_conditions(facts.cib, "food", MADE_S + 25 * 3600) == []
+
+
+def test_a_nightly_backup_with_its_upload_is_no_ended_schedule(facts_with, tmp_path):
+    (tmp_path / "note").rename(tmp_path / "nightly")
+    assert names(facts_with()) == []
+    assert names(facts_with(RECORD.replace("uploaded=1", "uploaded=0"))) == ["backups-ended"]
 
 
 def test_the_backups_of_a_removed_node_are_reported_at_once(facts_with):

@@ -6,9 +6,11 @@ It is a cluster property, because Pacemaker deletes a node's attributes with the
 from __future__ import annotations
 
 import shlex
+import time
 from contextlib import suppress
 from typing import NamedTuple
 
+from food.conditions.catalog import Code, Condition
 from food.pacemaker import cli
 from food.pacemaker.cib import Cib
 from food.shared.cluster.cluster_options import FIRST_SET
@@ -34,6 +36,10 @@ class ScheduleRecord(NamedTuple):
     @property
     def delete_command(self) -> str:
         return shlex.join(["crm_attribute", "--name", self.property_name, "--delete"])
+
+    @property
+    def date(self) -> str:
+        return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.made_s))
 
     def is_overdue(self, now_s: float) -> bool:
         return now_s > self.made_s + 3600 * self.overdue_h
@@ -74,3 +80,11 @@ def read_schedule_records(cib: Cib, clone: str) -> list[ScheduleRecord]:
             if values["clone"] == clone and 0 <= record.made_s < SECONDS_MAX:
                 records.append(record)
     return sorted(records)
+
+
+def overdue_conditions(cib: Cib, clone: str, now_s: float) -> list[Condition]:
+    return [
+        Code.BACKUP_OVERDUE(node=record.node, date=record.date, command=record.delete_command)
+        for record in read_schedule_records(cib, clone)
+        if record.is_overdue(now_s)
+    ]

@@ -1,0 +1,64 @@
+"""`foodctl backup --nightly`, run by food-backup.timer: back up each local clone that has no schedule of its own.
+
+Invariant: these backups take at most a tenth of their file system, and no more than they leave free for a store on it.
+Only those that a restore may depend on stay beyond that: the newest of each node and cluster, and the newest from
+before a loss of keys.
+"""
+
+from __future__ import annotations
+
+import argparse
+import glob
+import re
+import shutil
+from pathlib import Path
+
+from food.client.endpoints import RUN_DIR, is_listening
+from food.client.errors import FoodError
+from food.foodctl.backups.rotation import SHRUNK_TO, do_rotating_backup, files_of_series
+from food.foodctl.interface import REFUSED
+from food.foodctl.messages import warn
+from food.shared.files.backup_status import NIGHTLY_OVERDUE_H, has_own_schedule
+
+FILE_SYSTEM_PART = 10
+FILE_NAME = re.compile(r"(?P<series>.*-)\d{8}T\d{6}Z-\w+\.backup")
+
+
+def do_nightly_backups(options: argparse.Namespace) -> int:
+    if options.id or options.endpoints or options.overdue_h or not options.keep:
+        raise ValueError("--nightly needs --keep N, and takes no --id, --endpoints or --overdue-h")
+    options.is_about_node = True
+    options.overdue_h = NIGHTLY_OVERDUE_H
+    exit_code = 0
+    for path in sorted(glob.glob(f"{glob.escape(RUN_DIR)}/*/client.sock")):
+        options.id = Path(path).parent.name
+        if not is_listening(path) or has_own_schedule(options.id):
+            continue
+        try:
+            do_rotating_backup(options, make_room)
+        except (FoodError, OSError, ValueError) as error:  # the other clones still need their backups
+            warn(f"the backup of {options.id} failed: {error}")
+            exit_code = REFUSED
+    return exit_code
+
+
+def make_room(directory: Path) -> int:
+    """Delete the oldest backups in the directory until the rest fit into their share. Return how many were deleted."""
+    sizes: dict[Path, int] = {}
+    expendable: list[Path] = []
+    for series in {found["series"] for path in directory.iterdir() if (found := FILE_NAME.fullmatch(path.name))}:
+        files = files_of_series(directory, series)
+        sizes |= {path: path.stat().st_size for path, _ in files}
+        fuller = [path for path, keys in files if keys > SHRUNK_TO * files[0][1]]
+        expendable += [path for path, _ in files[1:] if path not in fuller[:1]]
+    disk = shutil.disk_usage(directory)
+    used_bytes = sum(sizes.values())
+    allowed_bytes = min(disk.total // FILE_SYSTEM_PART, (used_bytes + disk.free) // 2)
+    deleted = 0
+    for path in sorted(expendable, key=lambda path: path.stat().st_mtime_ns):
+        if used_bytes <= allowed_bytes or not disk.total:  # some FUSE file systems report no size
+            break
+        path.unlink()
+        used_bytes -= sizes[path]
+        deleted += 1
+    return deleted
