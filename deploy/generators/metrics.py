@@ -86,7 +86,7 @@ SHARED_LIMITS = f"""\
 ### Shared limits
 
 These are the values of the label `limit`. Each is one of the [limits](limits.md) that all clients share. A node reports
-the condition [`limit_near`](conditions.md#limit_near) at the usage in the last column. *Lasting* means that the usage
+the condition [`limit_near`](conditions.md) at the usage in the last column. *Lasting* means that the usage
 must stay there for about {BURST_SAMPLES} s, because short bursts are normal.
 
 | limit | unit | warning at |

@@ -60,9 +60,5 @@ def reference_page() -> str:
         for p in RESOURCE_PARAMETERS
     ]
     overview = markdown.table(("parameter", "default", "reloadable", "purpose"), rows)
-    sections = (
-        f"## `{p.name}`\n\n{markdown.from_handbook_root(markdown_description(p))}"
-        for p in RESOURCE_PARAMETERS
-        if markdown_description(p) != f"{p.summary}."  # the table says that already
-    )
+    sections = (f"## `{p.name}`\n\n{markdown.from_handbook_root(markdown_description(p))}" for p in RESOURCE_PARAMETERS)
     return markdown.page("Resource parameters", "food/shared/parameters.py", INTRODUCTION, overview, *sections)

@@ -13,6 +13,7 @@ from food import PREVIOUS_RELEASE
 from food.conditions.catalog import Code
 from food.conditions.entry import Trait
 from food.foodctl.doctor.estimate.pause_model import (
+    TERM_MEANINGS,
     TRANSITION_DELAY,
     UPDATES_PENDING_S,
     Fencing,
@@ -108,7 +109,15 @@ class Pause(NamedTuple):
         }
 
     def lines(self) -> list[str]:
-        return [*(line for one in self.estimates for line in one.lines()), *(advice.line() for advice in self.advice)]
+        estimates = [line for estimate in self.estimates for line in estimate.lines()]
+        return [*estimates, *self._legend(), *(advice.line() for advice in self.advice)]
+
+    def _legend(self) -> list[str]:
+        """Return the lines that explain the terms which the estimates use."""
+        fallbacks = [estimate.without_takeover for estimate in self.estimates if estimate.without_takeover]
+        used = {name for estimate in (*self.estimates, *fallbacks) for name in estimate.terms}
+        lines = [f"  {name}: {meaning}" for name, meaning in TERM_MEANINGS.items() if name in used]
+        return ["The terms are in seconds:", *lines] if lines else []
 
 
 def estimate_pause(facts: Facts) -> Pause:

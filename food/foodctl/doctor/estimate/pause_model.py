@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food import PREVIOUS_RELEASE
+
 # An idle ring holds the token for 0.19 of its timeout in each rotation, so the timer has already run for half of that.
 TOKEN_LEFT = 0.905
 # qnetd withholds its vote until it drops the lost node, 1.5 heartbeats after that node's last one. On average half a
@@ -24,6 +26,26 @@ TAKEOVER_S = 0.1  # from the end of the silence, through an election or a claim,
 FIRST_PROBE_S = 0.15
 PROBING_SHARE = 1 / 4  # of takeover_ms
 PROBING_S_MIN = 0.25
+
+# What each term waits for, in chronological order.
+TERM_MEANINGS = {
+    "silence": "the peers conclude that the node has lost power; this takes longer if the node only hangs, or if the"
+    f" witness still runs {PREVIOUS_RELEASE}",  # compat: 0.11
+    "takeover": "from the end of that silence to the first acknowledged write",
+    "token": "Corosync notices the loss, after 0.9 times its runtime token timeout",
+    "consensus": "Corosync's runtime consensus timeout",
+    "quorum_device": "the quorum device's vote, after 0.8 times quorum.device.timeout, minus token and consensus",
+    "transition_delay": "Pacemaker's transition-delay",
+    "controller_sleep": f"Pacemaker waits for CIB updates, unless transition-delay is at least {TRANSITION_DELAY}",
+    "controller": "Pacemaker plans the recovery and requests the fencing",
+    "priority_fencing_delay": "Pacemaker's priority-fencing-delay",
+    "fence_gate": "the fence gate waits for the witness, because takeover_ms outlasts the terms before it",
+    "kdump": "the timeout of a fence_kdump device that is tried first",
+    "device_delay": "each device's pcmk_delay_base and delay, and half of the random part up to pcmk_delay_max",
+    "sbd_msgwait": "the msgwait timeout in the header of sbd's shared disk",
+    "watchdog_timeout": "Pacemaker's stonith-watchdog-timeout, because the node has no fence device",
+    "food": "from the fencing report to the first acknowledged write",
+}
 
 
 class Fencing(NamedTuple):
