@@ -9,6 +9,10 @@ revision, and the judge trusts none of them:
    some revision between the call's start and its end.
 3. A linearizable call must reflect every revision that any client had seen before it started.
 4. Each watch must get the model's events, and is canceled as compacted only if its changes may be gone.
+
+The load has no users, no locks, and no deletion of more than 10,000 keys. If a node has received a snapshot, the judge
+accepts "compacted" for the revisions before it. A write that takes effect after its timeout is no failure, but the
+report says how many did.
 """
 
 from __future__ import annotations

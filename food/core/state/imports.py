@@ -5,6 +5,18 @@
     import_end      name                                          makes the keys visible
     import_give_up                                                deletes one batch; the last ends the import
 
+Only foodctl sends these commands. They need the role root, and each may be repeated. During an import, other requests
+for keys are refused with the reason `importing`.
+
+- `import_begin`: `name` identifies the content. `keys` and `leases` are counts, and `bytes` is the total size of the
+  keys and values. `revision` is the store's revision after the import, and must be above that of every key. `users` is
+  empty, or a packed table of users. The result is the number of keys that an earlier attempt has already imported.
+- `import_rows`: `leases` is a list of [number, ttl_ms], and `rows` a list of rows as in wire-protocol.md. Each has at
+  most ITEMS_MAX items. A lease must be sent before its keys. The result is the number of keys imported so far.
+- `import_end` returns the store's revision. It is refused with the reason `incomplete` if announced data is missing,
+  and with `imported` if the import has already ended.
+- `import_give_up` returns how many keys are left. The client repeats it until it returns 0.
+
 Invariants:
 - An import begins only in a store without keys and leases. While it runs, nothing else changes or reads them.
 - The store never holds more than was announced, and an import ends only once it holds exactly that.
@@ -14,6 +26,8 @@ Invariants:
 
 An import's progress is a record in the replicated state, so it survives restarts, failovers and snapshots.
 replacement.py uses the same record, and the same refusal of other requests, to import into a store that has keys.
+The record has eight fields. From the first replacement on, it has a ninth, with the state of the running or last
+replacement. While an import runs that a new cluster has awaited, the ninth field is True.
 """
 
 from __future__ import annotations

@@ -10,6 +10,24 @@
     replace_end        LOADING              none       makes the new keys visible
     replace_reported   none                 none       records that the operator knows the outcome
 
+Only foodctl sends these commands, and they need the role root. The query ["replacement"] returns a `ReplacementStatus`
+(food/shared/wire/queries.py). The first argument of each command is the `attempt`. A command that is out of order, or
+belongs to a superseded attempt, is refused with the reason `other_import`.
+
+    command          further arguments                              result
+    replace_begin    running, name, keys, bytes, revision           the new attempt
+    replace_saved    revision, keys, bytes, saved_name, saved_at    the number of keys to delete
+    replace_clear                                                   the number of keys left
+    replace_rows     offset, packed rows                            how many of these keys existed, and were skipped
+    the others                                                      the store's revision
+
+- `replace_begin` requires that `attempt` and `running` still have the values that the query returned. Its other
+  arguments are as for an import.
+- The client skips `replace_saved` if an earlier attempt has sent it.
+- A row is [key, value, rank, created, version]. `rank` is the number of keys with a lower modification revision, and
+  `offset` the number of rows that come before this list. Before log version 10, a row is only [key, value]. Such keys
+  all get one revision and version 1.
+
 Invariants (protocol.md, R1 to R8):
 - No key is deleted before a client has confirmed a saved copy of exactly the current keys. No write is accepted from
   before that copy until the end.

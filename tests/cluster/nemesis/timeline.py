@@ -1,5 +1,12 @@
 """Judges `foodctl history` by what the clients saw, by the faults that were injected, and by the nodes' logs.
 
+Each gap of over a second between acknowledgments, and each time on one disk, must have a row of about that length. No
+write may have been acknowledged during a row's pause. The same holds for the writes that a full disk, the quota or an
+interrupted restore refuses. A fault or a log line must confirm each cause.
+
+This comparison also counts a writer at each node's own socket, because the history does not include the time that
+clients need to reconnect. The limits on pauses apply to the remote clients.
+
 All times are Unix seconds. The nodes and the load share one machine, and so its clocks.
 """
 

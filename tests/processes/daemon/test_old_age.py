@@ -2,6 +2,16 @@
 
 The daemons, gateways, guardians and the witness are real. The test acts as Pacemaker, whose tools are fake, and sends
 the agent's requests itself. No process is restarted, because that would hide its leaks.
+
+The primary of a pair moves more than 1,000 times, while clients churn keys, leases, watches, connections and errors.
+The test fails if the objects, memory, descriptors, threads or files of any process still grow in the last third of the
+run, or if a daemon or a gateway creates reference cycles. A failure names the types and attributes that grew most. A
+bounded table must be full before the second third, so give a new one a small bound in tests/support/growth_probe.py.
+
+This command takes about 7 minutes of CPU time. It prints the growth of each process, and the path of a file with the
+samples:
+
+    FOOD_LONG=yes .venv/bin/python -m pytest -rP tests/processes/daemon/test_old_age.py
 """
 
 import contextlib

@@ -2,6 +2,15 @@
 
 Neither do streams and watches, however many there are, and whether or not they are read (G6 and W8).
 The real guardian supervises the daemon and the gateway, and would kill either if it stalled.
+
+The requests come from call_kinds.py, where each new method needs an entry. A burst has 8,192 small calls, or 64 of the
+largest. Meanwhile, a watch, a lease of 5 s and a client with small writes must keep working. The loads of the streaming
+calls, in gRPC and in JSON, and of the watches of food's own clients are in stream_kinds.py.
+
+The plain run has only one burst. This command runs them all, and prints each load's memory use and longest loop
+iteration. It also runs the test that has each method in flight during a restart and during a stop:
+
+    FOOD_LONG=yes .venv/bin/python -m pytest -rP tests/processes/gateway -k "no_other_client or in_flight_gets"
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""The soak test's etcd load and its judge, on real daemons and gateways without Pacemaker."""
+"""The soak test's etcd load and its judge, on real daemons and gateways without Pacemaker.
+
+The plain run has a short version. With FOOD_LONG=yes, these tests also show that the judge catches broken gateways.
+"""
 
 from __future__ import annotations
 
