@@ -1,8 +1,18 @@
 // A client for food's wire protocol in Node.js. It follows the primary through failovers, and never executes a write
-// twice. Your own code goes into `main`. See ../handbook/guides/applications.md#use-food-from-nodejs.
+// twice. Copy it into your project. With Node.js 26, install its dependencies, and run it with a key file
+// (../handbook/guides/applications.md#from-another-machine) and the addresses of all nodes:
 //
 //   npm install zeromq @msgpack/msgpack
 //   node nodejs-client.js food.key n1:10001 n2:10001
+//
+// The example sets the key `lamp` to `on`, changes it to `off` unless somebody else has changed it meanwhile, and reads
+// it back. It prints `off at revision`, followed by the key's revision.
+//
+// Your own code goes into the function `main`. Use `write` for writes, and `call` for reads, as the example does.
+//
+// - Pass keys and values as a `Buffer`, because food refuses strings.
+// - Wait for each write to finish before you start the next.
+// - If a write throws an error whose `unsure` property is true, it may have been executed.
 
 const { readFileSync } = require("node:fs")
 const { setTimeout: sleep } = require("node:timers/promises")

@@ -32,6 +32,7 @@ GUIDES = "".join(
     handbook.section("guides/applications.md", heading)
     for heading in ("Use food from Python", "Use locks and leader election")
 )
+DAILY_JOB = (ROOT / "deploy/recipes/daily-job.py").read_text()
 PORT = 20_040
 
 
@@ -146,7 +147,7 @@ async def asynchronous(client: food.aio.Client, job: aio.Job, queue: aio.Queue) 
 
 @only_long
 def test_the_examples_and_all_result_types_pass_mypy_strict(tmp_path: Path) -> None:
-    for number, text in enumerate([TYPED, *re.findall(r"```python\n(.*?)```", GUIDES, re.S)]):
+    for number, text in enumerate([TYPED, DAILY_JOB, *re.findall(r"```python\n(.*?)```", GUIDES, re.S)]):
         (tmp_path / f"program{number}.py").write_text(f"def work() -> None: ...\n{text}")
     argv = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "."]  # as for an installed package
     done = subprocess.run(argv, cwd=tmp_path, env=os.environ | {"MYPYPATH": str(ROOT)}, capture_output=True, text=True)
@@ -184,8 +185,7 @@ class Program:
 
 @only_long
 def test_cron_example_runs_on_one_machine(alone: Cluster) -> None:
-    cron = example("Run a daily job on one machine")
-    with Program(alone, cron, "echo", "done") as one, Program(alone, cron, "echo", "done") as other:
+    with Program(alone, DAILY_JOB, "echo", "done") as one, Program(alone, DAILY_JOB, "echo", "done") as other:
         with client(alone) as food:
             eventually("the job has run", lambda: food.get("cron/last"))
             first = food.get("cron/leader")
@@ -234,18 +234,18 @@ def all_programs(cluster: Cluster, timeout_s: float) -> Iterator[dict[str, Progr
     """Run each program of the guides that waits. The body begins once all have reached food."""
     with client(cluster) as food, ExitStack() as stack:
 
-        def start(heading: str, *words: str, election: str = "") -> Program:
-            text = example(heading).replace("term.wait(60)", "term.wait(0.2)").replace("cron/", f"{election}/")
+        def start(text: str, *words: str, election: str = "") -> Program:
+            text = text.replace("term.wait(60)", "term.wait(0.2)").replace("cron/", f"{election}/")
             text = text.replace("wait_s=60", f"wait_s={HOUR_S}")
             return stack.enter_context(Program(cluster, PRELUDE.format(seconds=timeout_s) + text, *words))
 
         food.put("backup", "another holder")
         programs = {
-            "mirror": start("Keep a local copy of keys"),
-            "worker": start("Run a work queue"),
-            "lock": start("Take a lock in Python"),
-            "leader": start("Elect a leader in Python", election="leader"),
-            "daily": start("Run a daily job on one machine", "echo", "done", election="daily"),
+            "mirror": start(example("Keep a local copy of keys")),
+            "worker": start(example("Run a work queue")),
+            "lock": start(example("Take a lock in Python")),
+            "leader": start(example("Elect a leader in Python"), election="leader"),
+            "daily": start(DAILY_JOB, "echo", "done", election="daily"),
         }
         assert [programs[name].line() for name in ("mirror", "leader", "daily")] == ["{}", "works", "done"]
         eventually("all have their leases", lambda: len(food.leases()) >= 4 and food.get("daily/last"))
