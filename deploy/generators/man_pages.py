@@ -16,6 +16,36 @@ from generators.subcommands import arguments, commands, option_names, subcommand
 
 AGENT = Path(__file__).resolve().parents[2] / "agent" / "food"
 FENCE_GATE = Path(__file__).resolve().parents[1] / "fence_food_gate"
+# Each code of agent/ocf.py, with Pacemaker's name for it, and when the agent returns it.
+AGENT_EXIT_CODES = (
+    (0, "ok", "The action succeeded. From a monitor: this instance is a backup node or an interim primary."),
+    (1, "error", "A timeout, a refused promote, a failed start, or an unexpected error."),
+    (2, "invalid parameter", "A parameter or the key file is invalid."),
+    (3, "unimplemented feature", "The agent does not know the action."),
+    (4, "insufficient privileges", "A directory belongs to another user, or the agent does not run as root."),
+    (
+        5,
+        "not installed",
+        "One of these is missing: the key file, a Python module, the user that food runs as, the command food, or the"
+        " program that the parameter daemon names.",
+    ),
+    (6, "not configured", "The clone has globally-unique=true."),
+    (7, "not running", "From a monitor or a promote: no daemon runs."),
+    (
+        8,
+        "promoted",
+        "From a monitor: this instance is the primary. Or another node has taken over from it, and it expects to get"
+        " the role back.",
+    ),
+    (
+        9,
+        "promoted failed",
+        "Pacemaker has promoted this instance, but it reaches no majority, or is no longer the primary and does not"
+        " expect the role back.",
+    ),
+    (190, "degraded", "Only with degraded=true: this backup node is not in sync."),
+    (191, "promoted degraded", "Only with degraded=true: this is the primary, and some members are not in sync."),
+)
 
 
 def page(name: str, section: int, short: str, *parts: str) -> str:
@@ -74,6 +104,8 @@ def agent_page() -> str:
     parts += [
         ".SH ACTIONS",
         preformatted("\n".join(f"{name:14}{time}{more}" for name, time, more in agent["ACTIONS_OFFERED"])),
+        ".SH EXIT STATUS",
+        *(f".TP\n{code} ({plain(name)})\n{plain(text)}" for code, name, text in AGENT_EXIT_CODES),
     ]
     return page("ocf_food_food", 7, "Pacemaker's resource agent for food", *parts)
 
