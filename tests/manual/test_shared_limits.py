@@ -14,13 +14,13 @@ PAGE = handbook.section("reference/limits.md", "Limits")
 OWN = "it applies to one request, connection, lease, command or file, so no client can use it up for the others"
 QUOTA = "the quota has its own metrics, alerts and conditions"
 ALWAYS_FULL = "it is full in normal operation, and makes room by dropping its oldest part"
-FALLS_BACK = "a request beyond it is served in another way"
 DISK = "it is disk space outside the store, of which food leaves a reserve free"
 
 # By heading: one verdict for the whole section, or one for each row by the row's first words.
 VERDICTS = {
     "Keys and values": {"key": OWN, "value": OWN, "one request": OWN, "routing frames": OWN, "all keys": QUOTA},
     "Transactions": OWN,
+    "Deletions": OWN,
     "Leases": {"leases in": Limit.LEASES, "keys attached": OWN, "time to live": OWN},
     "Watches and older revisions": {
         "watch requests": Limit.WATCHES,
@@ -43,7 +43,6 @@ VERDICTS = {
         "old values": Limit.OLD_VALUES,
         "replies": Limit.REPLIES,
         "time for which": OWN,
-        "requests queued on one": OWN,
         "writes in progress": Limit.LARGE_WRITES,
         "connections": Limit.CONNECTIONS,
     },
@@ -52,9 +51,6 @@ VERDICTS = {
         "calls whose request and response": Limit.ETCD_MEMORY,
         "the same, including the unread": Limit.ETCD_MEMORY,
         "requests that are partly": Limit.ETCD_REQUEST_BUFFERS,
-        "time for which": OWN,
-        "concurrent gets": FALLS_BACK,
-        "concurrent calls on one": OWN,
         "concurrent calls of one method": Limit.ETCD_CALLS,
         "open streams": Limit.ETCD_STREAMS,
         "new events": Limit.ETCD_NEW_EVENTS,
@@ -63,7 +59,6 @@ VERDICTS = {
         "lease renewals": Limit.ETCD_RENEWALS,
         "send buffers": Limit.ETCD_UNSENT,
     },
-    "Files and arguments": OWN,
 }
 
 

@@ -9,7 +9,7 @@ from contextvars import Context
 
 from food.gateway.memory.budget import FREE_BYTES
 
-GUARANTEED_BYTES = 2 * FREE_BYTES  # for each connection, even if the pool is full
+GUARANTEED_BYTES = 2 * FREE_BYTES  # for each connection, even if the pool is full: enough for three streams
 
 
 class Charge:

@@ -1,4 +1,9 @@
-"""Apply a range request's filters, sort order and limit to its rows, as etcd does."""
+"""Apply a range request's filters, sort order and limit to its rows, as etcd does.
+
+A range read takes time for every key in its range, even if it has a limit or a revision filter. A limit or a revision
+filter does save memory: the read then needs 1 MiB plus about twice the size of its result. Sorting by value without a
+limit holds all values in memory, even with `keys_only`.
+"""
 
 from __future__ import annotations
 

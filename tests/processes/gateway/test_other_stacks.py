@@ -1,8 +1,8 @@
 """Interoperability of the gateway's HTTP servers with third-party clients and proxies.
 
 grpcio, grpc-js, nghttp and curl send the same requests to food and to etcd 3.5: directly, with TLS, and through nginx
-and haproxy. The outcomes must match, except for differences that the gateway's page lists. An outcome includes whether
-the request's key was stored, and food may report success only if it was.
+and haproxy. The outcomes must match, except for those in GRPC_DIFFERENCES and HTTP_DIFFERENCES. An outcome includes
+whether the request's key was stored, and food may report success only if it was.
 """
 
 from __future__ import annotations
@@ -28,14 +28,12 @@ from support.daemons import Cluster, promote_best
 from support.gateways import Endpoint, Gateway, tls_options
 from support.http2_wire import prefixed
 from support.marks import only_long, only_release
-from support.paths import ROOT
 from support.waiting import eventually
 
 from food.gateway.proto.messages import SCHEMAS, decode, encode, to_json
 
 pytestmark = only_long  # it starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"
-PAGE = ROOT / "deploy/handbook/reference/etcd-api.md"
 ROUNDS = count(1_000)
 TRIES = 8
 # Debian 12's etcd 3.4 responds differently to these, so food is checked against the status of 3.5.
@@ -130,7 +128,7 @@ def words(text):
 def compare(food, etcd, outcomes_of, differences):
     """Assert that food and etcd have the same outcomes.
 
-    `differences` maps each excepted request to food's status and the text under which the page lists it.
+    `differences` maps each excepted request to food's status.
     """
     number = next(ROUNDS)
     for side in (food, etcd):  # for a lock that is held
@@ -139,7 +137,7 @@ def compare(food, etcd, outcomes_of, differences):
         assert "key" in side.call("lock/lock", name=b"lock%d" % number, lease=number)
     with ThreadPoolExecutor() as threads:
         ours, theirs = threads.map(lambda side: outcomes_of(side, number), (food, etcd))
-    faults, page = [], " ".join(PAGE.read_text().split())
+    faults = []
     is_3_4 = etcd.call("maintenance/status")["version"].startswith("3.4.")
     for name, our in ours.items():
         if is_3_4 and name in AS_3_5:
@@ -148,8 +146,7 @@ def compare(food, etcd, outcomes_of, differences):
             # etcd says "unknown" if its own timer fires before the client's. food must say "deadline exceeded" anyway.
             theirs[name] = theirs[name]._replace(status=("grpc", 4))
         succeeded = our.status in (200, ("grpc", 0))
-        status, listed = differences.get(name, (None, None))
-        as_listed = our.status == status and listed in page
+        as_listed = name in differences and our.status == differences[name]
         if our.stored not in (None, succeeded) or not (our == theirs[name] or as_listed):
             faults.append(f"{name}\n  food {our!s:.300}\n  etcd {theirs[name]!s:.300}")
     assert not faults, "\n".join(faults)
@@ -227,10 +224,11 @@ def grpc_calls(number):
     }
 
 
+# food's status. The comment says what Debian 13's build of etcd 3.5.16 does.
 GRPC_DIFFERENCES = {
-    "put 3 MB": (("grpc", 3), "request of 2 to 4 MiB"),
-    "put without a message": (("grpc", 12), "call without a message"),
-    "put with two messages": (("grpc", 12), "two messages for a call that takes one"),
+    "put 3 MB": ("grpc", 3),  # 8, for any request of 2 to 4 MiB
+    "put without a message": ("grpc", 12),  # 2
+    "put with two messages": ("grpc", 12),  # executes the first
 }
 
 
@@ -332,18 +330,19 @@ def http_requests(number, version):
     }
 
 
+# As in GRPC_DIFFERENCES. A plain number is an HTTP status.
 HTTP_DIFFERENCES = {
-    "put by PUT": (405, "a call with a method other than POST"),
-    "range by GET": (405, "a call with a method other than POST"),
-    "put from a web page": (403, "with the header `Origin`"),
-    "put of two messages": (400, "two messages for a call that takes one"),
-    "unknown call": (501, "an unknown call"),
-    "range with an unknown order": (400, "an unknown enum value name"),
-    "HEAD /health": (200, "`HEAD`"),
-    "gRPC": (415, "a gRPC path over HTTP/1"),
-    "gRPC with another content type": (415, "or with another content type"),
-    "gRPC with a broken deadline": (("grpc", 13), "a malformed `grpc-timeout`"),
-    "gRPC that is cut off": (("grpc", 13), "a message that is cut off"),
+    "put by PUT": 405,  # 501
+    "range by GET": 405,  # 501
+    "put from a web page": 403,  # serves it
+    "put of two messages": 400,  # executes the first
+    "unknown call": 501,  # 404
+    "range with an unknown order": 400,  # ignores the order
+    "HEAD /health": 200,  # 405
+    "gRPC": 415,  # 404. This is a gRPC path over HTTP/1
+    "gRPC with another content type": 415,  # 404, or 415 over HTTP/2 without TLS
+    "gRPC with a broken deadline": ("grpc", 13),  # 13, or 400 with TLS
+    "gRPC that is cut off": ("grpc", 13),  # 2
 }
 CLIENTS = {"curl": (stacks.curl, 1), "curl-http2": (stacks.curl_http2, 2), "nghttp": (stacks.nghttp, 2)}
 

@@ -61,6 +61,7 @@ async def test_a_transaction_that_fails_changes_nothing(services, state):
 
 @served
 async def test_a_watch_from_the_revision_of_a_compaction_gets_its_deletion(services, state):
+    """Unlike etcd, food also sends the previous values of the very revision up to which a client has compacted."""
     await state.write("put", b"k", b"1")
     deleted = await state.write("del", b"k")
     await services.kv.compact(message("CompactionRequest", revision=deleted))
