@@ -313,10 +313,20 @@ def tls(result: Result) -> str:
 
 def ordinary_disk(result: Result) -> str:
     table = _small_table(result, f"Syncs of {result['sync_ms']} ms", ORDINARY_WAYS)
-    blocks = [table, _rounds_note(result)]
+    blocks = [table, _rounds_note(result), _write_latency(result)]
     if "latency" in result:  # a saved result may be older than this measurement
         blocks.append(_latency(result["latency"]))
     return "\n\n".join(blocks)
+
+
+def _write_latency(result: Result) -> str:
+    cells = [_milliseconds(_of(result, system, "writes", 1, "p50_ms")) for system in (PEER, *ORDINARY_WAYS)]
+    return _table(["Median latency", "etcd", *ORDINARY_WAYS.values()], [["write, with one writer", *cells]])
+
+
+def _latency_ratio(rounds_ms: Samples, system: str) -> float:
+    """Return the median of the rounds' ratios to etcd's latency."""
+    return statistics.median(ours / theirs for ours, theirs in zip(rounds_ms[system], rounds_ms[PEER], strict=True))
 
 
 def _latency(latency: Result) -> str:
@@ -324,8 +334,7 @@ def _latency(latency: Result) -> str:
     for call, rounds_ms in latency["medians_ms"].items():
         row = [call, f"{number(statistics.median(rounds_ms[PEER]))} ms"]
         for system in ORDINARY_WAYS:
-            ratios = [ours / theirs for ours, theirs in zip(rounds_ms[system], rounds_ms[PEER], strict=True)]
-            row.append(f"**{ratio(statistics.median(ratios))}** · {number(statistics.median(rounds_ms[system]))} ms")
+            row.append(f"**{ratio(_latency_ratio(rounds_ms, system))}** · {_milliseconds(rounds_ms[system])}")
         rows.append(row)
     table = _table([f"Latency beside {latency['writers']} writers", "etcd", *ORDINARY_WAYS.values()], rows)
     note = (
@@ -532,9 +541,7 @@ def _slower_tasks(results: Results) -> Iterator[str]:
         rates = [_beside_etcd(found, system, kind, clients) for system in systems for kind, clients in _stages(found)]
         small.append(1 / min(rates))  # each client has one request outstanding, so its time is the inverse of the rate
     if latency := results.get(ORDINARY_DISK, {}).get("latency"):
-        for rounds_ms in latency["medians_ms"].values():
-            ours, theirs = (statistics.median(rounds_ms[system]) for system in README_SYSTEMS)
-            small.append(ours / theirs)
+        small += [_latency_ratio(rounds_ms, README_SYSTEMS[0]) for rounds_ms in latency["medians_ms"].values()]
     if (worst := max(small, default=0)) > 1:
         yield f"small requests, which take up to {ratio(worst)} times as long"
     if found := results.get("large"):

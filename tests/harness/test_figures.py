@@ -262,6 +262,15 @@ def test_latency_beside_writers_is_compared_with_etcd_within_each_round():
     assert row in tables.block(tables.ORDINARY_DISK, RESULTS).splitlines()
 
 
+def test_the_page_has_the_readmes_latencies_and_their_ratio():
+    latency = latencies()
+    latency["medians_ms"]["lease renewal"]["gateway-pair"] = [25, 30, 100]  # the ratio of the medians is only 3
+    results = {tables.ORDINARY_DISK: RESULTS[tables.ORDINARY_DISK] | {"latency": latency}}
+    page = tables.block(tables.ORDINARY_DISK, results)
+    assert "| write, with one writer | 30 ms | 60 ms | 38 ms |" in page
+    assert "**5.0** · 30 ms" in page and "up to 5.0 times" in headline(results)
+
+
 def test_each_fault_of_a_disk_or_link_is_shown_beside_etcd():
     row = "| the primary's or leader's syncs take 200 ms | 4.5 (1,200 ms) | 97 (30 ms) |"
     assert row in tables.block("limping", RESULTS).splitlines()
