@@ -33,7 +33,7 @@ def measure(services: Services, listeners: Listeners) -> dict[Limit, LimitUsage]
 
 
 async def monitor_limits(services: Services, listeners: Listeners) -> None:
-    """Sample the usage of each limit for the metrics, and tell the guardian which limits are near.
+    """Sample the usage of each limit for the metrics, and tell the guardian of near limits and bad certificates.
 
     The report is repeated while it applies, because the guardian drops lines in a flood.
     """
@@ -43,4 +43,5 @@ async def monitor_limits(services: Services, listeners: Listeners) -> None:
         near.on_sample(services.limit_usages)
         if near.maximums:
             report(NEAR_LIMITS_PREFIX, json.dumps({limit.name: value for limit, value in near.maximums.items()}))
+        listeners.report_warnings()
         await asyncio.sleep(SAMPLE_INTERVAL_MS / 1000)

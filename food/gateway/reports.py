@@ -9,6 +9,7 @@ WARNING_PREFIX = "trouble: "  # shown in the food-state node attribute for as lo
 NOTICE_PREFIX = "note: "  # written to the log
 EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
 NEAR_LIMITS_PREFIX = "near limits: "  # the shared limits that are near, as JSON; repeated every second
+CERTIFICATES_PREFIX = "certificates: "  # the warnings about them, as JSON; repeated every second
 LISTENING = "listening"  # the notice that follows the first attempt to open each port, and its warnings
 INHERITED = "inherited the ports"  # a notice before that one, if the etcd port has stayed open through a restart
 LINGERING = "lingering"  # the last notice of a gateway that is ready to outlive its guardian

@@ -26,6 +26,7 @@ WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repea
 NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
 NEAR_LIMITS_PREFIX = "near limits: "  # followed by the shared limits that are near, as JSON; repeated every second
+CERTIFICATES_PREFIX = "certificates: "  # followed by the fields of each warning about them; also repeated
 LISTENING_LINE = "note: listening"  # follows the first attempt to open each port, and its warnings
 INHERITED_LINE = "note: inherited the ports"  # precedes that line if the etcd port has stayed open through a restart
 LINGERING_LINE = "note: lingering"  # the gateway waits for its successor, and will not die with the guardian
@@ -33,7 +34,7 @@ DRAIN_S_MAX = 2.0  # a gateway that was told to exit or to linger is killed afte
 EXIT_S_MAX = 1.0  # how long the guardian then waits for its exit, which a hung disk may delay
 LEAVING_POLL_S = 0.01  # its standard error does not wake the guardian's loop
 WARNING_TTL_S = 70.0  # a warning that is not repeated for this long is cleared
-NEAR_LIMITS_TTL_S = 5.0  # the same for the limits that are near; longer than a stall of the gateway may last
+REPEATED_TTL_S = 5.0  # the same for those that come every second; longer than a stall of the gateway may last
 ERRORS_BYTES_MAX = 64 * 1024
 OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a daemon of any size
 
@@ -42,6 +43,13 @@ def parse_near_limits(line: str) -> list[Condition]:
     """Return the warnings in a gateway's line about the limits that are near. Raises ValueError if it was cut."""
     maximums = json.loads(line.removeprefix(NEAR_LIMITS_PREFIX))  # a newer gateway may name further limits
     return [limit.warning(maximums[limit.name]) for limit in Limit if limit.name in maximums]
+
+
+def parse_certificate_warnings(line: str) -> list[Condition]:
+    """Return the warnings in a gateway's line about certificates. Raises ValueError if it was cut."""
+    fields = json.loads(line.removeprefix(CERTIFICATES_PREFIX))
+    codes = Code.CERTIFICATE_LACKS_NODE, Code.CLIENT_CERTIFICATE_DUE
+    return [code(**fields[str(code)]) for code in codes if str(code) in fields]
 
 
 class GatewayProcess:
@@ -56,8 +64,7 @@ class GatewayProcess:
         self.may_linger = False  # the daemon has crashed, or `foodctl restart` has asked for the stop (G1)
         self.cert_expiries: object = None
         self._has_loaded_certificates = False  # the running gateway has
-        self.limit_warnings: list[Condition] = []
-        self._limit_warnings_until = 0.0
+        self._repeated: dict[str, tuple[list[Condition], float]] = {}  # warnings and their end, by a line's prefix
         self._should_linger = self._is_lingering = False
         self._kill_at = math.inf  # finite once the running gateway was told to leave
         self._predecessor_kill_at = math.inf
@@ -77,8 +84,7 @@ class GatewayProcess:
         Call this in every loop iteration. It also kills a gateway whose heartbeats have stopped.
         """
         self.is_outdated = bool(self.pid and argv) and argv != self._argv
-        if now > self._limit_warnings_until:
-            self.limit_warnings = []
+        self._repeated = {prefix: pair for prefix, pair in self._repeated.items() if now <= pair[1]}
         if self.predecessor_pid and not argv and not self.may_linger:
             self._end_predecessor(now)
         if self.pid:
@@ -109,6 +115,11 @@ class GatewayProcess:
         if not self.pid or self.is_starting or argv != self._argv:
             return False
         return self._has_loaded_certificates or not needs_certificates
+
+    @property
+    def warnings(self) -> list[Condition]:
+        """The gateway's current warnings about limits and certificates."""
+        return [warning for _, (warnings, _) in sorted(self._repeated.items()) for warning in warnings]
 
     def problem(self) -> Condition | None:
         """Return why etcd's clients cannot count on this node's ports, or None if they can."""
@@ -223,10 +234,10 @@ class GatewayProcess:
         self._backoff.on_failure(now, why)
         self.condition = Code.GATEWAY_DOWN(cause=why)
 
-    def _on_near_limits(self, line: str, now: float) -> None:
-        with contextlib.suppress(ValueError):
-            self.limit_warnings = parse_near_limits(line)
-            self._limit_warnings_until = now + NEAR_LIMITS_TTL_S
+    def _on_repeated(self, line: str, now: float) -> None:
+        parse = parse_near_limits if line.startswith(NEAR_LIMITS_PREFIX) else parse_certificate_warnings
+        with contextlib.suppress(ValueError, TypeError, KeyError):  # a newer gateway may send other fields
+            self._repeated[line.partition(":")[0]] = parse(line), now + REPEATED_TTL_S
 
     def _read_stderr(self, now: float) -> None:
         """Process the gateway's standard error: heartbeats (empty lines), certificate expiries and warnings."""
@@ -241,8 +252,8 @@ class GatewayProcess:
                         self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
                         self._has_loaded_certificates = True
                     continue
-                if line.startswith(NEAR_LIMITS_PREFIX):
-                    self._on_near_limits(line, now)
+                if line.startswith((NEAR_LIMITS_PREFIX, CERTIFICATES_PREFIX)):
+                    self._on_repeated(line, now)
                     continue
                 if line == LISTENING_LINE:
                     self.is_starting = False

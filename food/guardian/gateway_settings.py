@@ -1,4 +1,4 @@
-"""Choose the gateway's parameters, which are kept or replaced as one set (protocol.md, G5).
+"""Choose the gateway's parameters, which are kept or replaced as one set (protocol.md, G9).
 
 Invariant: the gateway runs with a set that the operator has configured as a whole, or not at all. Replacing a single
 invalid value would fail open: without its mistyped `etcd_crl`, a set admits revoked clients.

@@ -680,7 +680,7 @@ class Guardian:
         others = self.reloader.condition, *self.gateway_conditions(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
         problems = *others, *watched, self.attribute_condition()
-        return [*self.parameter_conditions, *filter(None, problems), *self.gateway.limit_warnings]
+        return [*self.parameter_conditions, *filter(None, problems), *self.gateway.warnings]
 
     def gateway_conditions(self) -> list[Condition | None]:
         problem = self.node_certificate.condition or self.gateway.problem()

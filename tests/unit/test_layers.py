@@ -278,11 +278,9 @@ def test_no_test_file_is_imported() -> None:
     assert found <= {RUNS_TESTS}
 
 
-def test_cryptography_is_loaded_only_to_read_a_certificate() -> None:
-    """It costs 11 MiB and 60 ms. The agent and the guardian cannot reach it at all."""
-    assert importing("cryptography") == ["shared.security.authority", "shared.security.x509"]
-    for entry_point in ("food.guardian.__main__", "food.pacemaker.__main__"):
-        assert "food.shared.security.x509" not in reachable(entry_point)
+def test_cryptography_is_loaded_only_to_issue_a_certificate() -> None:
+    """It costs 11 MiB and 60 ms. The agent cannot reach it at all."""
+    assert importing("cryptography") == ["shared.security.authority"]
     for path in (ROOT / "agent/food", *(ROOT / "agent").glob("*.py")):
         assert not {name.split(".")[0] for name in imports(path)} & {"cryptography", "food"}, path
     code = "import sys, food.gateway.serve, food.foodctl.doctor.command; sys.exit('cryptography' in sys.modules)"

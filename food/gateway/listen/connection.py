@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import Collection
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -62,6 +63,8 @@ class ListenerPolicy:
             elif not self.trust.is_anchored(chain):
                 self.refusals.add("revoked", f"etcd_ca no longer contains the CA of {name!a}", "etcd_ca")
                 connection.abort()
+            else:
+                self.trust.warnings.on_client(name or "", chain.period, time.time())
 
 
 class Connection(asyncio.Protocol):

@@ -23,7 +23,7 @@ from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import ClientTrust, read_crl
 from food.gateway.listen.sockets import BACKLOG, bound, canonical_address, wait_readable
 from food.gateway.listen.tls import ServerContext, context, expiries
-from food.gateway.reports import EXPIRES_PREFIX, INHERITED, NOTICE_PREFIX, WARNING_PREFIX, report
+from food.gateway.reports import CERTIFICATES_PREFIX, EXPIRES_PREFIX, INHERITED, NOTICE_PREFIX, WARNING_PREFIX, report
 from food.shared.net.addresses import is_loopback
 from food.shared.security.x509 import format_date
 
@@ -59,6 +59,7 @@ class Listeners:
         self._kernel_checked = False
         self._trust = ClientTrust()
         self._tls: ServerContext | None = None  # from the newest files that could be used
+        self._names: set[str] = set()  # by which clients may know this node
         self._load_error = ""  # the error from the last certificate load, if any
         self._tls_policies: dict[str, ListenerPolicy] = {}  # by address
         self._servers: list[asyncio.Server] = []  # without TLS
@@ -83,6 +84,11 @@ class Listeners:
     def has_handshakes(self) -> bool:
         return bool(self._handshakes)
 
+    def report_warnings(self) -> None:
+        """Tell the guardian of certificates that will keep clients out. Call this every second."""
+        if self._args.beats and (found := self._trust.warnings.report(time.time())):
+            report(CERTIFICATES_PREFIX, json.dumps(found))
+
     async def open(
         self, services: Services, inherit: Callable[[], Awaitable[list[socket.socket]]] | None = None
     ) -> None:
@@ -96,6 +102,7 @@ class Listeners:
         own = (services.identity.node.lower(), socket.gethostname().lower())
         listed = (name.lower().removesuffix(".") for name in self._args.hosts.split(","))
         hosts = {"localhost", *own, *(name.partition(".")[0] for name in own), *listed}
+        self._names = hosts
         await self._renew(services)
         inherited = await inherit() if inherit else []
         self._keep_configured(inherited)
@@ -163,7 +170,8 @@ class Listeners:
                 self._tls = context(args.cert, args.key, args.ca, args.tls12)
                 self._trust.set_authorities(self._tls.authorities)
                 self._report_expiries(services)
-        except OSError as error:
+                self._trust.warnings.on_own_certificate(self._tls.certificate, self._names, self._addresses)
+        except (OSError, ValueError) as error:
             load_error = load_error or str(error)
         for policy in self._tls_policies.values():
             policy.drop_untrusted(policy.certified)

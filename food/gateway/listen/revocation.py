@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from food.gateway.listen.certificate_warnings import CertificateWarnings
 from food.shared.files.text_file import read_bytes
 from food.shared.security import x509
 from food.shared.security.pem import FILE_BYTES_MAX
@@ -37,6 +38,7 @@ class Chain(NamedTuple):
     serials: tuple[int, ...]  # of all certificates that were sent or used for verification, except roots
     anchors: frozenset[bytes]  # `_identity` of each certificate on the verified path: etcd_ca must have one of them
     issuers: frozenset[bytes]  # names of the authorities above these, which etcd_ca may have
+    period: tuple[float, float]  # in which the client's own certificate is valid
 
 
 class ClientTrust:
@@ -44,6 +46,7 @@ class ClientTrust:
 
     def __init__(self) -> None:
         self.revoked_serials: frozenset[int] = frozenset()
+        self.warnings = CertificateWarnings()
         self._anchors: frozenset[bytes] = frozenset()
         self._intermediates: dict[bytes, list[x509.Certificate]] = {}  # those in etcd_ca, by subject
         self._chains: dict[bytes, Chain] = {}  # by the client's certificate, the least recently verified first
@@ -95,6 +98,7 @@ def _read_chain(tls: ssl.SSLObject) -> Chain:
         serials=tuple(one.serial for one in (verified[0], *_without_roots(verified[1:] + beyond))),
         anchors=frozenset(map(_identity, verified)),
         issuers=frozenset(one.issuer for one in (verified[-1], *beyond)),
+        period=x509.validity_period(tls.getpeercert(binary_form=True) or b""),
     )
 
 

@@ -20,6 +20,7 @@ TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # with forward secrecy, and authe
 
 class ServerContext(ssl.SSLContext):
     authorities: list[x509.Certificate]  # all of etcd_ca; get_ca_certs() omits those without the CA flag
+    certificate: bytes  # the node's own, as DER
 
 
 def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
@@ -47,6 +48,7 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
             raise OSError(text) from None
         text = f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}; expected X.509 certificates and their key"
         raise OSError(text) from None
+    found.certificate = x509.certificates(cert_pem)[0]
     try:
         found.authorities = [x509.parse_certificate(der) for der in x509.certificates(ca_pem)]
         with _memory_file(ca_pem) as path:
@@ -69,8 +71,7 @@ def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
         except ValueError as error:
             raise OSError(f"the expiry of {name} {path} cannot be read: {error}") from None
         end = x509.effective_expiry(name, [*begins], now)
-        # A short-lived, automatically renewed certificate must not trigger the warning for its whole lifetime.
-        found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
+        found[name] = int(x509.renewal_time(begins[end], end)), int(end)
     return found
 
 

@@ -1,27 +1,27 @@
-"""Read certificates and revocation lists, whose dates and entries the library cryptography decodes.
+"""Read the few fields that food needs from certificates and revocation lists (RFC 5280).
 
-Python's ssl module exposes validity periods only for CAs, and revoked serial numbers not at all. The library costs
-11 MiB and 60 ms, so only the functions that need it import it.
+Python's ssl module exposes validity periods only for CAs, and revoked serial numbers not at all. The library
+cryptography refuses files that OpenSSL accepts, such as those with a name in Latin-1 or from an older Java. So this
+reads DER itself, and decodes no other field. OpenSSL alone verifies signatures.
 """
 
 from __future__ import annotations
 
 import re
-import warnings
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from food.shared.security.pem import CERTIFICATE, REVOCATION_LIST, parse_pem
 
-if TYPE_CHECKING:
-    from cryptography import x509
-
 BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
 QUOTING = re.compile(rb"(?m)^[^-\r\n\0]+(?=-----BEGIN)|[^\w\s\0+/=-]")  # text before a block, or signs that PEM lacks
-VERSION_TAG = b"\xa0"  # of a certificate's first field, which is optional
-SEQUENCE_TAG, PRINTABLE_STRING_TAG, TELETEX_STRING_TAG = b"\x30", b"\x13", b"\x14"
-ISSUER, SUBJECT = 1, 3  # their positions among the signed fields that are sequences
+VERSION_TAG, EXTENSIONS_TAG = b"\xa0", b"\xa3"  # of a certificate's optional fields
+SEQUENCE_TAG, INTEGER_TAG, UTC_TIME_TAG, DNS_NAME_TAG, ADDRESS_TAG = b"\x30", b"\x02", b"\x17", b"\x82", b"\x87"
+ALTERNATIVE_NAMES_OID = b"\x06\x03\x55\x1d\x11"
+# The tags of a revocation list's fields: version, algorithm, issuer, two times, entries and extensions.
+LIST_TAGS = re.compile(rb"\x02?\x30\x30[\x17\x18]{1,2}(?P<entries>\x30)?\xa0?")
+TIME = re.compile(r"(\d{12})(\d\d)?(?:\.\d+)?(Z|[+-]\d{4})")  # with the century; OpenSSL needs no seconds
 INVALID_CERTIFICATE = "a certificate is damaged, or is not X.509 as in RFC 5280: replace it"
 DAY_S = 86_400
 WARNING_S = 30 * DAY_S  # before a certificate expires
@@ -29,7 +29,7 @@ WARNING_S = 30 * DAY_S  # before a certificate expires
 
 def certificates(pem: bytes) -> list[bytes]:
     """Return each certificate of a PEM file as DER. Raises ValueError."""
-    # In a TRUSTED CERTIFICATE, OpenSSL appends its trust settings, which cryptography refuses.
+    # In a TRUSTED CERTIFICATE, OpenSSL appends its trust settings to the certificate.
     return [_split_der(der)[0] if label.startswith(b"TRUSTED") else der for label, der in parse_pem(pem, CERTIFICATE)]
 
 
@@ -40,22 +40,30 @@ def expiry_times(pem: bytes) -> list[float]:
 
 def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     """Return (not before, not after) in Unix time for each certificate in a PEM file, or raise ValueError."""
-    from cryptography import x509
+    return [validity_period(der) for der in certificates(pem)]
 
-    found = certificates(pem)
+
+def validity_period(der: bytes) -> tuple[float, float]:
+    """Return a certificate's (not before, not after) in Unix time, or raise ValueError."""
     try:
-        # The library warns about deviations from RFC 5280 that OpenSSL accepts, such as some roots' serial number 0.
-        with warnings.catch_warnings(action="ignore"):
-            loaded = [x509.load_der_x509_certificate(_relax_names(der, ISSUER, SUBJECT)) for der in found]
-    except (IndexError, ValueError, x509.InvalidVersion) as error:
-        raise ValueError(f"{INVALID_CERTIFICATE} ({error})") from None
-    return [(_unix_time(one, "not_valid_before"), _unix_time(one, "not_valid_after")) for one in loaded]
+        begin, end = map(_unix_time, _children(_certificate_fields(der)[3]))
+    except ValueError:
+        raise ValueError(INVALID_CERTIFICATE) from None
+    return begin, end
 
 
-def _unix_time(certificate: x509.Certificate, field: str) -> float:
-    # cryptography 42 has added the fields with a time zone, and deprecated the others.
-    time: datetime = getattr(certificate, f"{field}_utc", None) or getattr(certificate, field)
-    return time.replace(tzinfo=UTC).timestamp()
+def _unix_time(element: bytes) -> float:
+    text = _content(element).decode()
+    if element.startswith(UTC_TIME_TAG):
+        text = ("20" if text < "50" else "19") + text
+    if not (parts := TIME.fullmatch(text)):
+        raise ValueError(INVALID_CERTIFICATE)
+    return datetime.fromisoformat(f"{parts[1][:8]}T{parts[1][8:]}{parts[2] or '00'}{parts[3]}").timestamp()
+
+
+def renewal_time(begin: float, end: float) -> float:
+    """Return when the warnings of an expiry start. A short-lived certificate must not cause one for its whole life."""
+    return end - min(WARNING_S, (end - begin) / 4)
 
 
 def effective_expiry(parameter: str, found: Sequence[float], now: float) -> float:
@@ -81,48 +89,63 @@ class Certificate(NamedTuple):
 
 
 def parse_certificate(der: bytes) -> Certificate:
-    """Return the identifying fields of a DER certificate. Raise ValueError if it is malformed.
-
-    The fields are only compared, so they stay undecoded. cryptography would refuse names and keys that OpenSSL issues
-    and accepts, such as a name in Latin-1, and so lock out their clients.
-    """
-    try:
-        signed = _split_der(_content(der))[0]
-        fields = [field for field in _split_der(_content(signed)) if not field.startswith(VERSION_TAG)]
-        serial, _, issuer, _, subject, public_key, *_ = fields  # RFC 5280, 4.1
-    except (IndexError, ValueError):
-        raise ValueError(INVALID_CERTIFICATE) from None
-    return Certificate(int.from_bytes(_content(serial), signed=True), issuer, subject, public_key)
+    """Return the identifying fields of a DER certificate. Raise ValueError if it is malformed."""
+    serial, _, issuer, _, subject, public_key, *_ = _certificate_fields(der)
+    return Certificate(_integer(serial), issuer, subject, public_key)
 
 
-def _relax_names(der: bytes, *positions: int) -> bytes:
-    """Return a certificate or revocation list in which these names have the string type that allows any byte.
+def alternative_names(der: bytes) -> tuple[list[str], list[bytes]]:
+    """Return the DNS names and the packed IP addresses that a certificate is for. Raise ValueError if malformed."""
+    names: list[bytes] = []
+    for field in _certificate_fields(der):
+        for extension in _children(_content(field)) if field.startswith(EXTENSIONS_TAG) else ():
+            kind, *_, value = _children(extension)
+            if kind == ALTERNATIVE_NAMES_OID:
+                names += _children(_content(value))
+    hosts = [_content(name).decode(errors="replace") for name in names if name.startswith(DNS_NAME_TAG)]
+    return hosts, [_content(name) for name in names if name.startswith(ADDRESS_TAG)]
 
-    cryptography refuses a PrintableString with `*`, `&`, `_` or `@`, which OpenSSL accepts and some authorities issue.
-    The signature no longer matches, so use the result only to read other fields.
-    """
-    signed = _split_der(_content(der))[0]
-    sequences = [field for field in _split_der(_content(signed)) if field.startswith(SEQUENCE_TAG)]
-    for position in positions:
-        for part in _split_der(_content(sequences[position])):
-            for attribute in _split_der(_content(part)):
-                kind, value = _split_der(_content(attribute))
-                if value.startswith(PRINTABLE_STRING_TAG):
-                    der = der.replace(kind + value, kind + TELETEX_STRING_TAG + value[1:])
-    return der
+
+def _certificate_fields(der: bytes) -> list[bytes]:
+    """Return the serial number, algorithm, issuer, validity, subject, key, and any optional fields after them."""
+    fields = [field for field in _signed_fields(der) if not field.startswith(VERSION_TAG)]
+    if not _tags(fields).startswith(INTEGER_TAG + 5 * SEQUENCE_TAG):
+        raise ValueError(INVALID_CERTIFICATE)
+    return fields
+
+
+def _signed_fields(der: bytes) -> list[bytes]:
+    """Return the fields that the signature of a certificate or revocation list covers. Raise ValueError."""
+    if _tags(_split_der(der)) != SEQUENCE_TAG or len(parts := _children(der)) != 3:
+        raise ValueError(INVALID_CERTIFICATE)
+    return _children(parts[0])
 
 
 def _split_der(der: bytes) -> list[bytes]:
     """Split consecutive DER elements. Raise ValueError if the last one is cut off."""
-    elements = []
-    while der:
-        start = _header_bytes(der)
-        end = start + int.from_bytes(der[2:start] or der[1:2])
+    elements, begin = [], 0
+    while begin < len(der):
+        content_at = begin + _header_bytes(der[begin : begin + 2])
+        end = content_at + int.from_bytes(der[begin + 2 : content_at] or der[begin + 1 : begin + 2])
         if end > len(der):
             raise ValueError(INVALID_CERTIFICATE)
-        elements.append(der[:end])
-        der = der[end:]
+        elements.append(der[begin:end])
+        begin = end
     return elements
+
+
+def _children(element: bytes) -> list[bytes]:
+    return _split_der(_content(element))
+
+
+def _tags(elements: list[bytes]) -> bytes:
+    return bytes(element[0] for element in elements)
+
+
+def _integer(element: bytes) -> int:
+    if not element.startswith(INTEGER_TAG):
+        raise ValueError(INVALID_CERTIFICATE)
+    return int.from_bytes(_content(element), signed=True)
 
 
 def _content(element: bytes) -> bytes:
@@ -139,8 +162,6 @@ def revoked_serials(data: bytes) -> frozenset[int]:
 
     The data is one list in DER or in bare base64, as cfssl prints it, or any number of lists in PEM.
     """
-    from cryptography import x509
-
     if BARE_BASE64.fullmatch(data.strip()):
         data = b"-----BEGIN X509 CRL-----%b-----END X509 CRL-----" % data
     lists = [data]
@@ -148,10 +169,17 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         # A list counts even if it is commented out or quoted, because skipping it would admit revoked clients.
         lists = [der for _, der in parse_pem(QUOTING.sub(b"", data), REVOCATION_LIST)]
     try:
-        loaded = [x509.load_der_x509_crl(_relax_names(der, ISSUER)) for der in lists]
-        return frozenset(entry.serial_number for one in loaded for entry in one)
-    except (IndexError, ValueError, x509.InvalidVersion):
+        return frozenset(_integer(_children(entry)[0]) for der in lists for entry in _entries(der))
+    except (IndexError, ValueError):
         raise ValueError(
             "the file is damaged, or is not a certificate revocation list in PEM or DER format:"
             " make one with openssl ca -gencrl"
         ) from None
+
+
+def _entries(der: bytes) -> list[bytes]:
+    """Return a revocation list's entries. Anything else is a ValueError, or it would pass for an empty list."""
+    fields = _signed_fields(der)
+    if not (tags := LIST_TAGS.fullmatch(_tags(fields))):
+        raise ValueError(INVALID_CERTIFICATE)
+    return _children(fields[tags.start("entries")]) if tags["entries"] else []

@@ -16,7 +16,7 @@ from food.conditions.catalog import Code
 from food.gateway.reports import LISTENING, NEAR_LIMITS_PREFIX, NOTICE_PREFIX
 from food.guardian import gateway_process
 from food.guardian.controllers.base import Outbox
-from food.guardian.gateway_process import NEAR_LIMITS_TTL_S, WARNING_TTL_S, GatewayProcess
+from food.guardian.gateway_process import REPEATED_TTL_S, WARNING_TTL_S, GatewayProcess
 from food.guardian.processes import Owner
 from food.shared.limits import Limit
 
@@ -66,10 +66,10 @@ def test_near_limit_is_shown_while_it_is_repeated_and_is_no_fault_of_the_gateway
     command = ["/bin/sh", "-c", 'echo "$1" >&2; exec sleep 3600', "-", line]
     gateway.reconcile(command, 1.0)
     try:
-        eventually("it warns", lambda: gateway.reconcile(command, 2.0) or gateway.limit_warnings)
-        assert gateway.limit_warnings == [Limit.ETCD_CONNECTIONS.warning(1500)] and not gateway.condition
-        gateway.reconcile(command, 3.0 + NEAR_LIMITS_TTL_S)
-        assert not gateway.limit_warnings
+        eventually("it warns", lambda: gateway.reconcile(command, 2.0) or gateway.warnings)
+        assert gateway.warnings == [Limit.ETCD_CONNECTIONS.warning(1500)] and not gateway.condition
+        gateway.reconcile(command, 3.0 + REPEATED_TTL_S)
+        assert not gateway.warnings
     finally:
         os.kill(gateway.pid, signal.SIGKILL)
         os.waitpid(gateway.pid, 0)

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from food.guardian import standalone
-from food.guardian.gateway_process import NEAR_LIMITS_PREFIX, NEAR_LIMITS_TTL_S
+from food.guardian.gateway_process import NEAR_LIMITS_PREFIX, REPEATED_TTL_S
 from food.shared.limits import Limit
 
 
@@ -21,6 +21,6 @@ def test_a_gateways_limit_is_a_warning_while_it_is_repeated_and_other_lines_are_
         warnings.expire_if_due()
         with pytest.raises(BlockingIOError):
             daemon.recv(4096)
-        monkeypatch.setattr(standalone.time, "monotonic", lambda: NEAR_LIMITS_TTL_S + 1)
+        monkeypatch.setattr(standalone.time, "monotonic", lambda: REPEATED_TTL_S + 1)
         warnings.expire_if_due()
         assert json.loads(daemon.recv(4096))["complaints"] == [] and warnings.poll_timeout_ms is None
