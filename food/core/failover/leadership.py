@@ -124,12 +124,12 @@ class Leadership:
         if self.state.mandate in (Mandate.INTERIM, Mandate.SUSPENDED):
             self._primary_tracker.on_interim_confirmed(now_ms)
         self._role.apply(Event.PROMOTE)
-        self.await_rejoin_if_dropped(now_ms)
+        self.lend_role_if_dropped(now_ms)
         # An election or a leadership that this node began by itself simply continues.
         if self.state is RoleState.CANDIDATE and not self._raft.candidate:
             self._start_election(now_ms)
 
-    def await_rejoin_if_dropped(self, now_ms: int) -> None:
+    def lend_role_if_dropped(self, now_ms: int) -> None:
         """Let a promote wait, instead of failing, while an interim primary has yet to readmit this node."""
         if self.state is not RoleState.CANDIDATE:
             return

@@ -111,7 +111,7 @@ class Silence:
     def has_epoch_ended(self) -> bool:
         """Whether the last primary or candidate was demoted, stopped or restarted."""
         former = self._peers.known.get(self._last_primary.store)
-        has_resigned = former is not None and former.polled_ms > self.heard_ms and _has_resigned(former.reply)
+        has_resigned = former is not None and former.polled_ms > self.heard_ms and _is_unarmed_backup(former.reply)
         ended = self._ended_epoch
         return has_resigned or (ended is not None and ended.number >= self._local.promise.number)
 
@@ -192,9 +192,9 @@ def reports_ended_epoch(peer: Peer) -> bool:
     """Return whether a peer's last reply shows that Pacemaker has ended the epoch that the peer has promised."""
     reply = peer.reply
     owns_epoch = reply.promise.candidate == peer.member.store
-    return bool(reply.takeover & TakeoverFlag.EPOCH_ENDED) or (owns_epoch and _has_resigned(reply))
+    return bool(reply.takeover & TakeoverFlag.EPOCH_ENDED) or (owns_epoch and _is_unarmed_backup(reply))
 
 
-def _has_resigned(reply: PollReply) -> bool:
+def _is_unarmed_backup(reply: PollReply) -> bool:
     """Return whether a former primary or candidate was demoted or restarted, as opposed to losing to a fault."""
     return reply.role == Role.BACKUP and not reply.takeover & TakeoverFlag.ARMED
