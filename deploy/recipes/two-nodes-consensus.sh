@@ -1,7 +1,9 @@
 #!/bin/sh
 # Shortens Corosync's consensus timeout to 600 ms, or restores the default. THE SHORT TIMEOUT IS NOT RECOMMENDED: one of
 # two nodes takes over 3 s sooner, but a shorter network outage or stall gets a node fenced. To limit that, `set` also
-# makes knet bring a link back up sooner. See ../handbook/guides/layouts.md#set-up-two-servers-without-a-witness.
+# makes knet bring a link back up sooner. A suspended node may also fence its peer when it resumes, and writes then wait
+# until the peer has booted. It is only for two nodes without a quorum device.
+# See ../handbook/guides/layouts.md#set-up-two-servers-without-a-witness.
 #
 # The script works with pcs, with crmsh and with a hand-edited corosync.conf, and needs no pcsd.
 #
@@ -9,7 +11,12 @@
 #   corosync-cfgtool -R                       # then on one node
 #   sh two-nodes-consensus.sh verify          # then on both nodes: different values shift the fence race
 #
+# Repeat these steps whenever you add a Corosync link.
 # Undo it before you add a third node: the same steps with `unset` and `verify-unset`.
+#
+# Never set `consensus: 600` alone, or an outage of about one second can get a node fenced. If you generate
+# corosync.conf, also add `knet_ping_interval: 200`, `knet_ping_timeout: 1500` and `knet_pong_count: 1` to an
+# `interface` section for each link.
 
 set -eu
 

@@ -228,8 +228,9 @@ def test_deleting_the_resource_as_install_md_describes_leaves_no_gate_and_keeps_
 
 def test_with_the_guides_quorum_device_a_node_that_starts_alone_serves(cluster):
     """The packages are installed already, and the test starts their programs as their units would."""
-    lab, steps = cluster.lab, blocks("deploy/handbook/guides/members.md", "Add a quorum device")
-    server, section, on_nodes, setup = (code for _, _, code in steps)
+    lab, page = cluster.lab, "deploy/handbook/guides/layouts.md"
+    server, on_nodes, setup = (code for _, _, code in blocks(page, "Add a quorum device"))
+    _, _, section = blocks(page, "Set up the watchdogs")[2]
     install, reload, start = on_nodes.splitlines()
     assert start.endswith(install.split()[-1])
     cluster.sh(layout.CLIENT, f"mkdir -p /run/corosync-qnetd; {server.split()[-1]}")
