@@ -24,7 +24,7 @@ exec {AGENT}.real "$@"
 
 def test_the_advised_cleanup_waits_for_a_start_that_is_about_to_begin(settled_pair):
     pair, (backup,) = settled_pair, settled_pair.backups()
-    page = handbook.section("guides/outage.md", "Find the cause")
+    page = handbook.section("guides/outage.md", "crm_mon lists a failed action of food")
     (command,) = re.findall(r"^ *(crm_resource .*--cleanup.*)", page, re.M)
     mark, daemon = pair.mark(), pair.daemon(backup)
     pair.sh(backup, "install -d -o hacluster /run/slow")
