@@ -354,8 +354,12 @@ class Promote(PendingAction):
 class Demote(PendingAction):
     """A pending demote action, which finishes once the node is a backup and its score update has ended.
 
-    In a two-node cluster, the primary may first wait for the peer to become able to take over. At its deadline, the
-    action reports success even if it is unfinished.
+    In a two-node cluster, the primary may first wait for the peer to become able to take over. Pacemaker considers a
+    node ready as soon as its start action returns, but the node can be promoted only after it has rejoined the
+    membership, a few seconds later. If the peer needs more than `HANDOVER_SHARE` of the timeout, or is still starting,
+    the cluster has no primary until the operator undoes the move or the standby.
+
+    At its deadline, the action reports success even if it is unfinished.
     """
 
     def __init__(self, request: Request, now_ms: int, successor_wait: SuccessorWait):

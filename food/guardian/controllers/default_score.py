@@ -6,6 +6,9 @@ outweighs -INFINITY. It has to be permanent, because Pacemaker plans that demote
 there. So neither a stop nor a release deletes it. The agent writes it before a start ends (agent/startup.py), and this
 controller restores it.
 
+A node that has never run food may not have it yet. If a constraint prefers such a node, Pacemaker tries to move the
+role there, and demotes the primary. That happens only once, because food then sets the score.
+
 This module does no I/O; base.py explains how controllers are driven.
 """
 
