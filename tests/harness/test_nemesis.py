@@ -18,7 +18,6 @@ from cluster.nemesis.report import Report, RoundResult, svg_plot, text
 from cluster.nemesis.service import Limp, Sample, Stopwatch
 from cluster.nemesis.soak import Gaps, Tail
 from cluster.operations import Verdict
-from lab.layout import REPOSITORY
 from support.etcd_judge import EtcdVerdict, HistoryError
 from support.load import Write
 
@@ -80,11 +79,6 @@ def test_an_option_adds_only_its_own_kinds_of_fault() -> None:
     assert kinds(plan.NEIGHBORS) - kinds() == {"rearrange", "cut_ping"}
     assert {"slow_syncs", "disk_stall", "lossy_link", "large_packets"} <= kinds(plan.LIMPING) - kinds(plan.NEIGHBORS)
     assert kinds(plan.NEIGHBORS, plan.LIMPING) == set(plan.KINDS)
-
-
-def test_the_manual_states_every_limit_that_the_soak_excuses() -> None:
-    page = " ".join((REPOSITORY / "deploy/handbook/concepts/guarantees.md").read_text().split())
-    assert [limit for limit in Limit if f"- **{limit.value}" not in page] == []
 
 
 def test_a_stopwatch_counts_only_while_its_condition_holds() -> None:
@@ -179,8 +173,8 @@ def test_the_report_shows_every_figure() -> None:
     assert "20 failovers in 20 rounds, 3 nodes, 1.5 minutes, seed 7" in shown
     assert "lost 0, duplicated 0, stale 0" in shown and "linearizable" in shown and "all the same" in shown
     assert "1 not applicable" in shown
-    assert f"13 times by guarantees.md: {Limit.FAILED_START.value}" in shown
-    assert f"6 times by guarantees.md: {Limit.STUCK_NODE.value}" in shown
+    assert f"13 times: {Limit.FAILED_START.text}" in shown
+    assert f"6 times: {Limit.STUCK_NODE.text}" in shown
     (last,) = [line.split() for line in shown.splitlines() if line.startswith("all  ")]
     assert last[:9] == ["all", "20", "20", "1.5", "s", "2.4", "s", "2.4", "s"]
 

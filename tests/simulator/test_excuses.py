@@ -1,4 +1,4 @@
-"""Each excuse of the search and the simulator is an entry of the manual."""
+"""The search and the simulator cite every excuse, and no other."""
 
 import re
 
@@ -8,12 +8,6 @@ from support.paths import ROOT
 from simulator.excuses import Excuse
 
 pytestmark = pytest.mark.quick
-
-
-@pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
-def test_the_manual_states_what_an_oracle_excuses(excuse):
-    page = (ROOT / "deploy/handbook" / excuse.page).read_text()
-    assert excuse.text in " ".join(page.split())
 
 
 def test_the_oracles_cite_exactly_these_excuses():

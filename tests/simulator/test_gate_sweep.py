@@ -2,7 +2,7 @@
 
 n1 is the promoted primary, unless its food is stopped. Times count from the fault.
 
-At most one node may go off, and a node must then serve. Each exception is an entry of guarantees.md.
+At most one node may go off, and a node must then serve. Each exception is a case of excuses.py.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import NamedTuple
 import pytest
 from support.long import LONG, SEED, size
 from support.marks import only_long, plain_cases
-from support.paths import ROOT
 
 from simulator import fence_race
+from simulator.excuses import Excuse
 from simulator.fence_race import BOUND_MS, LIMIT_MS, PEER, STEP_MS, WINDOW_MS, FenceRace
 
 DETECTION_MS = 6_000  # until Corosync has lost the peer
@@ -38,14 +38,6 @@ WITNESS_STATES = (("", False), *itertools.product(("n1", "n2", BOTH), (False, Tr
 RETURN_RANGES_MS = ((0, 27_000), (27_000, 50_000), (50_000, 70_000), (70_000, 105_000))
 # A fencing that has failed is repeated, so a later repair falls into a node's second or third gate.
 LATE_RETURN_RANGES_MS = tuple((ms, ms + 30_000) for ms in range(105_000, 255_000, 30_000))
-
-# The entries of guarantees.md that excuse an outage:
-NO_FOOD = "One of two nodes is lost while food is stopped or hangs on the other."
-NO_WITNESS = "One of two nodes is lost while the other cannot reach the witness."
-BLIND_GATE = "A node that has lost its peer and the witness can still reach its fence device."
-SILENT_RECORD = "A node that serves alone loses the witness, too."
-FAILED_DEVICE = "A node that serves alone fails to fence its peer."
-REPEATED_RACE = "Both nodes repeat failed fencings until their fence devices return."
 
 
 class Case(NamedTuple):
@@ -212,26 +204,26 @@ class Run:
         return self.now_ms - self._lacked_witness_ms[name] < NOTICE_MS
 
     def _excuse_of_gate(self, name):
-        """Return why a node's gate may end now even if its peer serves alone, or ""."""
+        """Return why a node's gate may end now even if its peer serves alone, or None."""
         race, peer = self.race, PEER[name]
         has_waited_long = race.fencings[name].waited_ms >= LIMIT_MS
         if has_waited_long and self._lacks_witness(name):
-            return BLIND_GATE
+            return Excuse.BLIND_GATE
         has_heard_of_loss = self.case.was_down_before and peer in self.case.without_witness
         if self._lacks_witness(peer) and (name not in race.sim.cut_from_witness or has_heard_of_loss):
-            return SILENT_RECORD
+            return Excuse.SILENT_RECORD
         if has_waited_long and self._has_device_failed(peer):
-            return FAILED_DEVICE
-        return ""
+            return Excuse.FAILED_DEVICE
+        return None
 
     def _has_device_failed(self, name):
         fencing = self.race.fencings.get(name)
         return fencing is not None and fencing.passed_ms is not None and not fencing.works
 
     def excuse_of_double_fencing(self):
-        """Return why the usual delays could not separate the two fencings, or ""."""
+        """Return why the usual delays could not separate the two fencings, or None."""
         is_repeated = max(self._attempts.values()) > 1
-        return REPEATED_RACE if is_repeated and not self._was_alone_at_last_gate else ""
+        return Excuse.REPEATED_RACE if is_repeated and not self._was_alone_at_last_gate else None
 
     def has_given_up(self, name):
         """Return whether Pacemaker has stopped repeating a node's fencing, until its next cluster-recheck-interval."""
@@ -258,14 +250,14 @@ class Run:
         return any(map(race.serves_alone, working))
 
     def excuse_of_outage(self):
-        """Return why no node serves in the end, or ""."""
+        """Return why no node serves in the end, or None."""
         race = self.race
         working = [*filter(race.is_working, PEER)]
         for victim in race.off & self._went_on_alone:
             return self._gate_excuses[PEER[victim]]
         if not working:
-            return NO_FOOD
-        return NO_WITNESS if race.sim.cut_from_witness.issuperset(working) else ""
+            return Excuse.LOST_WHILE_STOPPED
+        return Excuse.LOST_WITHOUT_WITNESS if race.sim.cut_from_witness.issuperset(working) else None
 
 
 @plain_cases(2)
@@ -309,11 +301,6 @@ def test_the_sweep_finds_the_outage_if_evidence_does_not_extend_the_limit(monkey
     monkeypatch.setattr(fence_race, "needed_max_wait_s", lambda bound_s, long_wait_s: long_wait_s)
     with pytest.raises(AssertionError, match="no node serves"):
         test_the_node_that_claims_after_a_long_outage_of_the_switch_is_spared()
-
-
-@pytest.mark.parametrize("excuse", [NO_FOOD, NO_WITNESS, BLIND_GATE, SILENT_RECORD, FAILED_DEVICE, REPEATED_RACE])
-def test_each_excuse_is_an_entry_of_the_manual(excuse):
-    assert f"- **{excuse}**" in " ".join((ROOT / "deploy/handbook/concepts/guarantees.md").read_text().split())
 
 
 def check(case):

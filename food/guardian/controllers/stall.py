@@ -7,6 +7,9 @@ the other members. The watchdog kills at `watchdog_ms` only if enough of them ha
 spared if Pacemaker's scheduler would promote none of them. An isolated primary judges its peers by the same rules
 (score.py). A backup node is spared if the primary continues without it anyway, because a kill would then help nobody.
 
+So when all nodes stall together, writes merely pause. But a daemon can still be killed if it stalls earlier than the
+others, by more than half of `watchdog_ms`.
+
 All this decides only when a daemon is killed: no acknowledged write depends on it.
 
 This module does no I/O; base.py explains how controllers are driven.

@@ -113,7 +113,7 @@ def excuses_text(rounds: Sequence[RoundResult]) -> list[str]:
     excuses = Counter(excuse for done in rounds for excuse in done.excuses)
     return [
         f"faults {begun}, and {planned - begun} not applicable",
-        *(f"excused {number} times by guarantees.md: {excuse.value}" for excuse, number in excuses.most_common()),
+        *(f"excused {number} times: {excuse.text}" for excuse, number in excuses.most_common()),
     ]
 
 

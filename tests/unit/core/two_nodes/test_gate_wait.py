@@ -65,7 +65,7 @@ def test_no_schedule_turns_off_the_node_that_serves_or_spares_a_dead_one(seed):
         race.run(STEP_MS)
     if fencing.waited_ms is None:
         return
-    if fencing.waited_ms >= LIMIT_MS + BOUND_MS:  # guarantees.md: "A node that serves alone fails to fence its peer"
+    if fencing.waited_ms >= LIMIT_MS + BOUND_MS:  # Excuse.FAILED_DEVICE
         return
     assert fencing.waited_ms >= BOUND_MS and not race.serves_alone(winner)
     has_died = winner in race.off
