@@ -58,7 +58,7 @@ BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
 REQUIRED_ACCESS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
     **dict.fromkeys(("Cluster/MemberList", "Maintenance/Alarm"), USER),
-    **dict.fromkeys(("Auth/Authenticate", "Maintenance/Status"), ANYBODY),
+    **dict.fromkeys(("Auth/Authenticate", "Auth/AuthStatus", "Maintenance/Status"), ANYBODY),
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
@@ -121,11 +121,11 @@ class Services:
         self.watches = Watches(daemons, identity, self.stream_memory)
         self.locks = Locks(self.kv, self.leases, self.watches, identity.connectivity)
         self.maintenance = Maintenance(daemons, identity)
-        self.snapshots = Snapshots(daemons, identity)
         self.request_buffers = RequestBuffers(min(REQUEST_BUFFER_BYTES_MAX, self.budget.bytes_max))
         self.scheduler = Scheduler(self.request_buffers)
         self.logins = Logins(daemons, identity, self.refusals)
         self.auth = Auth(daemons, identity, self.logins)
+        self.snapshots = Snapshots(daemons, identity, self.logins)
         self.expiries: dict[str, tuple[int, int]] = {}  # of the loaded certificates; see tls.expiries
         self.limit_usages: dict[Limit, LimitUsage] = {}  # the latest sample; see limits.py
         self.metrics: Metrics | None = None
@@ -147,7 +147,8 @@ class Api:
     def __init__(self, services: Services, url_of: UrlOf | None, down_url_of: UrlOf | None = None):
         self.identity = identity = services.identity
         self.metrics, self.request_buffers, self.budget = services.metrics, services.request_buffers, services.budget
-        self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
+        self.begin_call, self.caller = services.logins.begin_call, services.logins.caller
+        self.refuse_if_revoked = services.logins.refuse_if_revoked
         self.scheduler, self.stream_memory = services.scheduler, services.stream_memory
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
@@ -223,7 +224,7 @@ class Api:
                 method.streaming, method.server_streaming = cast(Streaming, handler), name not in BIDIRECTIONAL
             else:
                 method.unary = cast(Unary, handler)
-                if need in (USER, ROOT):
+                if need != BY_DAEMONS:
                     method.unary = partial(_call_if_authorized, services.logins, need, method.unary)
             method.leader_variant = _with_leader_check(method, identity.connectivity)
             for variant in (method, method.leader_variant):  # counted last, so that "no leader" is counted too
@@ -271,7 +272,7 @@ def _with_leader_check(method: Method, connectivity: Connectivity) -> Method:
 
 
 async def _call_if_authorized(logins: Logins, need: str, call: Unary, request: Message) -> Message:
-    await logins.require(need)
+    await (logins.refuse_if_revoked() if need == ANYBODY else logins.require(need))
     return await call(request)
 
 

@@ -21,12 +21,13 @@ class Caller(bytes):
     __slots__ = ()
 
     @classmethod
-    def of(cls, sender: bytes, user: str | None = None, generation: int = 0) -> Caller:
+    def of(cls, sender: bytes, user: str | bytes | None = None, generation: int = 0) -> Caller:
         """Encode the authenticated sender of a request and the user that it acts for.
 
         Only the sender NODE (root on a node, or a gateway) names a user: "" for an unauthenticated client, None for
         itself. `generation` is the version of the user's password at login; 0 matches any, and means that a
-        certificate identified the user.
+        certificate identified the user. A certificate from the cluster's own CA names no user: `user` is then the hash
+        of its public key, which needs log version 10.
         """
         assert sender == NODE or user is None
         return cls(_pack([sender, user, generation]))
@@ -50,6 +51,12 @@ ROOT = Caller.of(NODE)
 GATEWAY = Caller.of(NODE, None, 1)  # like ROOT, but its watches are also notified when users or roles change
 ANONYMOUS = Caller.of(STRANGER)
 UNKNOWN = Caller.of(b"")  # not authenticated. Logs of 0.10.0 and older hold it where no users existed yet
+_CERTIFICATE_PREFIX = Caller.of(NODE, bytes(32))[:-33]  # all before the hash and the generation
+
+
+def has_certificate(caller: bytes) -> bool:
+    """Return whether a caller, without a boot token or a stamp, has a certificate from the cluster's own CA."""
+    return caller.startswith(_CERTIFICATE_PREFIX)
 
 
 def with_boot(caller: bytes, boot: bytes) -> bytes:
@@ -71,8 +78,8 @@ def split_stamp(caller: bytes) -> tuple[bytes, tuple[int, int, str] | None]:
     return caller, None
 
 
-def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
-    """Decode a request's caller identity into (authenticated sender, user name, password version at login)."""
+def parse_caller(caller: bytes) -> tuple[bytes, str | bytes | None, int]:
+    """Decode a request's caller identity into the arguments of `Caller.of`."""
     sender, user, generation, *_ = msgpack.unpackb(caller[2:])
     return sender, user, generation
 

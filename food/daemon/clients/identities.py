@@ -12,6 +12,7 @@ import zmq
 
 from food.core.state import callers
 from food.core.state.callers import Caller
+from food.core.state.users import PUBLIC_KEY_BYTES
 from food.shared.security.curve import public_key_of
 from food.shared.security.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
 from food.shared.wire import credentials
@@ -131,6 +132,8 @@ def _caller_from_credential(claim: object) -> Caller:
             return callers.ROOT
         case []:
             return callers.GATEWAY
+        case [bytes(key_hash)] if len(key_hash) == PUBLIC_KEY_BYTES:
+            return Caller.of(callers.NODE, key_hash)
         case [str(name), int(generation)] if is_uint63(generation) and len(name.encode()) <= callers.NAME_BYTES_MAX:
             return Caller.of(callers.NODE, name, generation)
     return callers.ANONYMOUS

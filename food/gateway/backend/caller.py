@@ -18,6 +18,7 @@ class Caller(NamedTuple):
     credential: bytes
     name: str = ""  # the user name; valid only if the daemons accept the credential
     expired: bytes = b""  # the credential of an authentic but expired token
+    key_hash: bytes = b""  # of a certificate from the cluster's own CA, which then is the only credential
 
 
 NOBODY, GATEWAY = Caller(credentials.NOBODY), Caller(credentials.GATEWAY)

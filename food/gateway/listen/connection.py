@@ -22,6 +22,7 @@ from food.gateway.reports import Refusals
 from food.gateway.transport.drain_stages import Stage
 from food.gateway.transport.http1 import Http1
 from food.gateway.transport.peer import Peer
+from food.shared.security.authority import AUTHORITY_NAME, public_key_hash
 
 if find_spec("hpack"):  # metrics_port alone works without it
     from food.gateway.transport.http2 import Http2
@@ -67,6 +68,11 @@ class ListenerPolicy:
                 self.trust.warnings.on_client(name or "", chain.period, time.time())
 
 
+def _common_name(distinguished_name: Any) -> str | None:
+    names = [value for part in distinguished_name for name, value in part if name == "commonName"]
+    return names[-1] if names else None  # etcd uses the last one
+
+
 class Connection(asyncio.Protocol):
     """A client connection, which checks the client's identity and then hands its data to an HTTP/1 or HTTP/2 server.
 
@@ -103,11 +109,12 @@ class Connection(asyncio.Protocol):
             verdict.add_done_callback(lambda done: self._admit(done.result()))
 
     def _read_certificate(self, tls: ssl.SSLObject) -> None:
-        subject: Any = (tls.getpeercert() or {}).get("subject", ())
-        names = [value for part in subject for name, value in part if name == "commonName"]
-        self.peer.tls, self.peer.common_name = True, names[-1] if names else None  # etcd uses the last one
+        fields = tls.getpeercert() or {}
+        self.peer.tls, self.peer.common_name = True, _common_name(fields.get("subject", ()))
         assert self._policy.trust
         try:
+            if AUTHORITY_NAME.fullmatch(_common_name(fields.get("issuer", ())) or ""):
+                self.peer.key_hash = public_key_hash(tls.getpeercert(binary_form=True) or b"")
             self._policy.certified[self] = self._policy.trust.chain_of(tls)
         except ValueError as error:
             self._policy.refusals.add_handshake(self._transport.get_extra_info("peername"), str(error))

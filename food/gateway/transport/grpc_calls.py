@@ -239,7 +239,7 @@ class GrpcCalls:
             return False
         call = FastPathCall(self, stream)
         try:
-            credential = self._api.caller(stream.headers.token, self._peer.common_name).credential
+            credential = self._api.caller(stream.headers.token, self._peer).credential
             call.stop = method.fast_path(decode(method.request, sent, 5), credential, call.done)
         except (InvalidMessage, EtcdError):  # nothing was sent; the regular path reports the error
             return False
@@ -313,7 +313,6 @@ class GrpcCalls:
         """Run a unary call, send its response or error, and return the response size in bytes, or 0 after an error."""
         method = stream.method
         assert method and method.unary
-        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback, self._peer.address)
         LATE_AT.set(stream.late_at)
         budget.begin_call(self._peer.account, budget.GRPC_COPIES)
         slot = self._new_slot(method)
@@ -321,6 +320,7 @@ class GrpcCalls:
             sent = stream.requests.pop()
             if stream.kept:
                 self._streams.release(stream)  # from here on the request may be executed, so it must not be evicted
+            self._api.begin_call(stream.headers.token, self._peer)
             budget.charge(len(sent))
             if method.waits:
                 budget.stop_charging()
@@ -363,11 +363,11 @@ class GrpcCalls:
     async def _stream(self, stream: Stream) -> None:
         method, streams = stream.method, self._streams
         assert method and method.streaming
-        self._api.begin_call(stream.headers.token, self._peer.common_name, self._peer.loopback, self._peer.address)
         budget.STREAM_ACCOUNT.set(self._peer.account)
         slot, memory = self._new_slot(method), self._api.stream_memory
         sender = Sender(GrpcOutlet(streams, stream), slot, memory)
         try:
+            self._api.begin_call(stream.headers.token, self._peer)
             with slot, memory.admit_stream(slot.source, method.name, stream.waiting if method.server_streaming else 0):
                 async with method.scope(), aclosing(method.streaming(self._requests(stream, slot))) as responses:
                     await sender.send_all(responses, _encoder_for(method.response))

@@ -7,6 +7,7 @@ from food.gateway.backend.identity import MINOR_VERSION, VERSION
 from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.responses import JSON, TEXT, Response, encode_json, text
 from food.gateway.services import health
+from food.gateway.transport.peer import Peer
 
 METRICS = "text/plain; version=0.0.4; charset=utf-8"
 NO_METRICS = "/metrics needs the module prometheus_client: install python3-prometheus-client, restart food"
@@ -15,7 +16,7 @@ NO_V2 = "food: etcd's API v2 is not served: use a client for API v3, such as vip
 PATHS = ("/version", "/metrics", *health.PATHS)
 
 
-async def handle_request(api: Api, headers: RequestHeaders) -> Response:
+async def handle_request(api: Api, peer: Peer, headers: RequestHeaders) -> Response:
     """Return the response to a request that is not an API call. For HEAD, the server omits the body."""
     is_endpoint = headers.path in PATHS
     if headers.verb == "OPTIONS":  # for any path: this is haproxy's default health check
@@ -36,5 +37,7 @@ async def handle_request(api: Api, headers: RequestHeaders) -> Response:
         versions = {"etcdserver": VERSION, "etcdcluster": MINOR_VERSION, "storage": MINOR_VERSION}
         return Response(200, JSON, encode_json(versions))
     if headers.path == "/metrics":
+        api.begin_call("", peer)
+        await api.refuse_if_revoked()
         return Response(200, METRICS, await api.metrics.render()) if api.metrics else text(404, NO_METRICS)
     return health.http_response(api.identity, headers.path, headers.query)

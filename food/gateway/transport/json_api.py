@@ -81,14 +81,14 @@ async def handle_request(
         return reply.send_response(error_response(error, closes=True))
     try:
         if headers.verb != "POST" or not headers.call:
-            return reply.send_response(await http_endpoints.handle_request(api, headers))
+            return reply.send_response(await http_endpoints.handle_request(api, peer, headers))
         method = api.by_json_path.get(headers.call)
         if method is None:
             raise unknown_method_error(headers.path) if api.by_json_path else EtcdError(*ONLY_MONITORING)
         method = method.for_request(headers)
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
-        api.begin_call(headers.token, peer.common_name, peer.loopback, peer.address)
+        api.begin_call(headers.token, peer)
         with Slot(api.scheduler, method.name, id(peer), method.count) as slot:
             if method.streaming:
                 budget.STREAM_ACCOUNT.set(peer.account)

@@ -29,6 +29,7 @@ class Peer:
     loopback: bool = False  # the client connected to a loopback address
     tls: bool = False  # if true, the client's certificate was verified
     common_name: str | None = None  # in that certificate
+    key_hash: bytes = b""  # of its public key, if the cluster's own CA has issued it. Its name then means nothing
     rejection_reason: str = ""  # if set, all requests are refused for this reason
     over_capacity: bool = False  # the rejection is due to the connection limit
     hosts: Collection[str] = ()  # accepted Host names on loopback, in lowercase

@@ -26,6 +26,14 @@ def for_user(name: str, generation: int = 0) -> bytes:
     return pack([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
 
 
+def for_certificate(key_hash: bytes) -> bytes:
+    """Return the credential of a gateway's client with a certificate from the cluster's own CA.
+
+    That needs log version 10. A daemon of 0.11 takes it for anonymous, which has all rights without authentication.
+    """
+    return pack([key_hash])
+
+
 def for_key(secret: bytes) -> bytes:
     """Return the credential (the message frame that identifies the caller) for a client with the secret key `secret`.
 

@@ -12,13 +12,13 @@ ALL = [b"", None]
 
 
 class Node:
-    def __init__(self):
-        self.local = blank_state(log_version=LOG_VERSION)
+    def __init__(self, log_version=LOG_VERSION):
+        self.local = blank_state(log_version=log_version)
         self.now, self.answers = 0, {}
         self.replica = Replica(self.local, 0)
         self.replica.leadership.promote(0, 5_000)
         self.wait(200)
-        assert self.replica.role == "primary" and self.state.log_version == LOG_VERSION
+        assert self.replica.role == "primary" and self.state.log_version == log_version
 
     @property
     def state(self):

@@ -45,9 +45,13 @@ class Permissions:
         that follows a change of permissions. While authentication is disabled, requests with the same `arrival` (see
         `scheduler.current_arrival`) share one query.
         """
-        if self._disabled_for == (arrival, self._rounds):
+        if caller.key_hash:  # it is confined while authentication is disabled, and even if there never was a user
+            arrival, rounds = None, -1
+        elif self._disabled_for == (arrival, self._rounds):
             return ""
-        reason, rounds = "", 0
+        else:
+            rounds = 0
+        reason = ""
         while rounds != self._rounds:  # a round that starts meanwhile does not include this watch
             rounds = self._rounds
             reason, is_enabled = await self._authorize(caller, keys)
@@ -70,8 +74,8 @@ class Permissions:
 
     async def _recheck_all(self) -> None:
         watchers = [watcher for stream in self._feed.streams for watcher in stream.watchers.values()]
-        if not watchers or not await self._is_authentication_enabled():
-            return
+        if watchers and not await self._is_authentication_enabled():
+            watchers = [watcher for watcher in watchers if watcher.stream.caller.key_hash]
         ranges_by_caller = defaultdict[Caller, set[Span]](set)
         for watcher in watchers:
             ranges_by_caller[watcher.stream.caller].add(watcher.keys)

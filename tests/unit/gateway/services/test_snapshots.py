@@ -14,7 +14,7 @@ from food.gateway.services.snapshots import Snapshots
 
 def new(services, state):
     state.endpoints, state.read = [], mock.AsyncMock(return_value=False)
-    return Snapshots(state.as_daemons(), services.identity)
+    return Snapshots(state.as_daemons(), services.identity, services.logins)
 
 
 @served
