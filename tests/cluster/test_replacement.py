@@ -32,6 +32,11 @@ BACKUP = "mkdir -p /var/log/backups; foodctl backup --keep 14 --overdue-h 26 /va
 MAILER = '#!/bin/sh\necho "$2: $(cat)" >>/var/log/mails\n'
 LOGIN = "-u hacluster -p lab-password"
 START_PCSD = "for program in /usr/share/pcsd/pcsd pcsd; do setsid $program >>/var/log/pcsd/out 2>&1 </dev/null & done"
+OWN_CA = """new='openssl req -x509 -config /dev/null -newkey rsa:3072 -nodes -days 730'
+$new -subj /CN=food-ca -addext basicConstraints=critical,CA:TRUE -keyout ca.key -out ca.pem
+$new -subj /CN=food -addext subjectAltName=DNS:n1,DNS:n2 -CA ca.pem -CAkey ca.key -keyout node.key -out node.pem
+$new -subj /CN=billing -addext extendedKeyUsage=clientAuth -CA ca.pem -CAkey ca.key -keyout client.key -out client.pem
+"""
 RELOAD = "corosync-cfgtool -R"  # pcsd skips this, because no systemd tells it that Corosync runs
 HOLD_CLUSTER = "#!/bin/sh\nuntil [ -e /run/start-cluster ]; do sleep 0.1; done\n"
 # What the lab gives every node, but a new machine would not have.
@@ -80,7 +85,7 @@ class Safeguard(NamedTuple):
 
 
 def safeguards():
-    install_certificates = blocks("security.md", "Enable TLS")[0]
+    install_certificates = blocks("security.md", "Install the certificates")[0]
     firewall = "\n".join(blocks("security.md", "Set up the firewall"))
     etcdctl = "etcdctl --endpoints=https://$(uname -n):2379 --cacert=ca.pem --cert=client.pem --key=client.key"
     return [
@@ -151,9 +156,7 @@ def pair(tmp_path_factory):
         (cluster.directory / "uploads").mkdir()
         (cluster.directory / "upload").write_text(f'#!/bin/sh\ncp "$1" {cluster.directory}/uploads\n')
         (cluster.directory / "mail").write_text(MAILER)
-        run_in_directory(
-            cluster, "n1", "\n".join([f"cp {FENCE_AGENT} .", *blocks("security.md", "Create the certificates")])
-        )
+        run_in_directory(cluster, "n1", f"cp {FENCE_AGENT} .\n{OWN_CA}")
         cluster.foodctl("put", "kept", "yes", code=0)
         for node in cluster.hosts:
             prepare_machine(cluster, node)
@@ -162,7 +165,9 @@ def pair(tmp_path_factory):
         cluster.sh("n1", f"pcs host auth n1 n2 {LOGIN}")
         cluster.sh("n1", f"crm_resource -r {FENCE_DEVICE} --set-parameter password_script -v {PASSWORD_SCRIPT}")
         cluster.sh(
-            "n1", blocks("security.md", "Enable TLS")[1] + " etcd_port=2379 --yes --allow-restart", timeout_s=240
+            "n1",
+            blocks("security.md", "Install the certificates")[1] + " etcd_port=2379 --yes --allow-restart",
+            timeout_s=240,
         )
         cluster.sh("n1", blocks("configure.md", "Add a virtual IP")[0])
         cluster.sh("n1", blocks("monitoring.md", "Get a mail when the health changes")[0].strip() + " --yes")

@@ -119,7 +119,7 @@ def _text_of(path: str) -> str:
 NEEDS = (
     Need("[The cluster's secret](../guides/security.md#the-clusters-secret)", "keys-differ"),
     Need("[The witness file](../guides/members.md#add-a-witness)", "witness_differs"),
-    Need("[The certificates of the etcd port](../guides/security.md#enable-tls)", "certificate"),
+    Need("[The certificates of the etcd port](../guides/security.md#install-the-certificates)", "certificate"),
     Need("The agent and the network of a [virtual IP](../guides/configure.md#add-a-virtual-ip)", "follower-stranded"),
     Need("[Open ports in firewalld](../guides/install.md#open-the-ports-in-firewalld)", "firewall"),
     Need("The program of each alert", "no-alert-agent"),

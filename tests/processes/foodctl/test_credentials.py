@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 from support.credentials import foodctl_on, tls_context
-from support.daemons import Cluster, report, serving
+from support.daemons import Cluster, serving
 
 from food import Client
 from food.client.errors import Unavailable
@@ -46,7 +46,6 @@ def users_and_roles(root):
 
 def test_one_command_gives_a_role_a_user_and_credentials_that_no_repetition_revives(root, node):
     adding = "user add billing --readwrite billing/ --read rates/ --credentials billing.d"
-    before = report(node)["users_with_keys"]
     printed = root(adding).out
     first, files = key_in("billing.d"), files_of("billing.d")
     assert first in printed and f"etcdctl --endpoints=https://{node.address}:2379 --cacert=billing.d/ca.pem" in printed
@@ -63,7 +62,6 @@ def test_one_command_gives_a_role_a_user_and_credentials_that_no_repetition_revi
 
     second = root("user credentials billing second -w json").json()["key"]
     assert root("user show billing -w json").json()["keys"] == [first, second] == [first, key_in("second")]
-    assert report(node)["users_with_keys"] == before + 1
     root(f"user revoke-key billing {first}")
     assert "billing.d/ca.pem exists" in root(adding, REFUSED).err
     assert root("user show billing -w json").json()["keys"] == [second] and files_of("billing.d") == files

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import handbook
+from support.credentials import foodctl_on
 from support.daemons import report, serving, wait_for_same_state
 from support.foodctl import Foodctl
 from support.marks import only_long
@@ -54,8 +55,8 @@ def test_the_handbooks_steps_work_as_printed(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     with serving(1, PORT) as cluster:
         root = Root(cluster, "n1", monkeypatch)
-        for line in re.findall(r"^   foodctl (.*)", page, re.M):
-            root(line)
+        for line in re.findall(r"^   foodctl (.*)", page, re.M) + re.findall(r"`foodctl (user credentials .*?)`", page):
+            foodctl_on(cluster["n1"], *line.split())
         assert root("--key-file billing.key put billing/a 1")
         assert re.search("'billing'.*'lamp'", root("--key-file billing.key put lamp on", 6))
         root("role revoke billing billing/ --prefix")

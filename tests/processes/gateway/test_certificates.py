@@ -136,6 +136,9 @@ class Site:
     def run(self, kind, op, *args):
         return self.root._run(Request(kind, op, args))
 
+    def contents(self):
+        return self.run("s", "together", ["rows", b"", None, 99, False, 0], ["leases"], ["auth", "status"])
+
     def get(self, label, path):
         context = self.contexts[label]
         with closing(http.client.HTTPSConnection(self.endpoint, timeout=HANG_TIMEOUT_S, context=context)) as connection:
@@ -156,10 +159,10 @@ class Site:
 
     def is_allowed(self, *call):
         """Return whether a call is allowed. Assert that it changes nothing otherwise, and undo what it changes."""
-        before = self.root.status().primary.state_hash
+        before = self.contents()
         response = self.ask(*call)
         assert response.get("code") not in (UNAVAILABLE, 13, 16), (call, response)
-        if self.root.status().primary.state_hash != before:
+        if self.contents() != before:
             assert not is_denial(response), call
             self.fill()
         return not is_denial(response)

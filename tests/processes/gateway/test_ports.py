@@ -142,7 +142,7 @@ def test_agent_parameter_starts_a_gateway_that_is_replaced_if_it_hangs(tmp_path)
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to add an address")
 def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path):
-    page = handbook.section("guides/security.md", "Use TLS on the etcd port")
+    page = handbook.section("guides/security.md", "Use your own certificate authority")
     (settings,) = re.findall(r"^ *foodctl setup (etcd_cert=.*)$", page, re.MULTILINE)
     (command,) = re.findall(r"^ *\$ etcdctl (--endpoints=https:.*) get lamp$", page, re.MULTILINE)
     issue(tmp_path, ELSEWHERE)
