@@ -18,8 +18,8 @@ etcd:
     endpoints:
       - https://127.0.0.1:2379
     caFile: /etc/food/kubernetes/ca.pem
-    certFile: /etc/food/kubernetes/client.pem
-    keyFile: /etc/food/kubernetes/client.key
+    certFile: /etc/food/kubernetes/cert.pem
+    keyFile: /etc/food/kubernetes/key.pem
 apiServer:
   extraArgs:
     # How long a pod stays on a node that is considered lost, before it is replaced. The default is 300.

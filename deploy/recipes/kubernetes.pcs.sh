@@ -1,6 +1,5 @@
 # Use food as Kubernetes' etcd, with pcs. Replace 192.0.2.100 with a free address of the nodes' network. Paste the lines
-# on one node after `foodctl setup`; `sh FILE` does the same. Both nodes need the files that
-# kubernetes-certificates.sh has made.
+# on one node after `foodctl setup`; `sh FILE` does the same.
 #
 # etcd_local=certificate keeps local users, and pods in the host's network, away from the Secrets. The quota leaves the
 # rest of the memory to the pods.
@@ -8,7 +7,7 @@
 # `crm_resource --cleanup --resource food` in another shell. A cleanup while food restarts can get a node fenced.
 # The wait also ends after a failed start, so check that `crm_mon -r1` then shows food promoted and the address started.
 
-pcs resource update food etcd_port=2379 etcd_local=certificate etcd_cert=/etc/food/tls/node.pem etcd_key=/etc/food/tls/node.key etcd_ca=/etc/food/tls/ca.pem etcd_progress_s=5 quota_mib=2048 && crm_resource --wait
+pcs resource update food etcd_port=2379 etcd_local=certificate etcd_cert=auto etcd_progress_s=5 quota_mib=2048 && crm_resource --wait
 
 # The API servers' address. Omit the rest of this file if you have a load balancer for them.
 # kubernetes-probe stores the HTTP status of each node's API server in the node attribute kubernetes-api. The address

@@ -24,6 +24,7 @@ from food.foodctl.endpoints import ETCD_PORT
 from food.foodctl.messages import warn
 from food.pacemaker.parameters import in_effect, read_clones
 from food.shared.files.durable import replace_file, sync_path
+from food.shared.parameters import AUTO
 from food.shared.security import pem
 from food.shared.security.authority import Authority, public_key_hash
 from food.shared.security.curve import client_keys
@@ -96,7 +97,7 @@ class Credentials:
             parameters = in_effect(self._resource, read_clones(PACEMAKER_CIB)[self._resource])
         except (KeyError, ValueError):  # food runs outside Pacemaker
             parameters = {}
-        if parameters.get("etcd_cert") != "auto" or "etcd_port" not in parameters:
+        if parameters.get("etcd_cert") != AUTO or "etcd_port" not in parameters:
             warn(NOT_SERVED)
         port = parameters.get("etcd_port", ETCD_PORT)
         endpoints = ",".join(f"https://{host}:{port}" for host in self._hosts)

@@ -69,7 +69,7 @@ def waiter_gets_its_turn(plane: ControlPlane, node: str) -> Iterator[None]:
     holder, waiter = (plane.etcdctl(node, "lease grant 3600")["ID"] for _ in range(2))
     plane.etcdctl(node, f"put --lease={holder:x} q/{holder:x} first")
     files = "/etc/food/kubernetes"
-    tls = "--cacert", f"{files}/ca.pem", "--cert", f"{files}/client.pem", "--key", f"{files}/client.key"
+    tls = "--cacert", f"{files}/ca.pem", "--cert", f"{files}/cert.pem", "--key", f"{files}/key.pem"
     request = "https://127.0.0.1:2379/v3/lock/lock", "-d", json.dumps({"name": "cQ==", "lease": waiter})
     argv = ["curl", "-sS", "-H", "Grpc-Metadata-Hasleader: true", *tls, *request]
     call = plane.lab.popen(node, argv, stdout=subprocess.PIPE, text=True)

@@ -53,7 +53,7 @@ LEASE_S, RENEW_DEADLINE_S = 15, 10  # the defaults of Kubernetes' leader electio
 FENCE_DEVICE_S = 5
 MIB = 1 << 20
 GROUP = "food.example"
-SET_UP, CERTIFICATES, ETCD_PORT, INIT, ALLOW_PODS, DEPLOY = steps("Set up")
+SET_UP, ETCD_PORT, CREDENTIALS, INIT, ALLOW_PODS, DEPLOY = steps("Set up")
 STOP, START = steps("Stop and start the control plane")
 RESET, JOIN_AGAIN, DELETE_KEYS = steps("Reset a node")
 
@@ -80,8 +80,8 @@ def plane(pair: Cluster) -> Iterator[ControlPlane]:
     """Provide Kubernetes after all of the page's setup steps."""
     with contextlib.closing(ControlPlane(pair, version(pair.directory / "bin"))) as found:
         found.follow(SET_UP)
-        found.follow(CERTIFICATES)
         found.follow(ETCD_PORT)
+        found.follow(CREDENTIALS)
         move_address(found, "n2")  # where no API server runs during `kubeadm init`
         found.join(found.follow(INIT))
         start_pods(found)
@@ -138,11 +138,11 @@ def test_pacemaker_and_the_doctor_find_no_fault(plane: ControlPlane) -> None:
 def test_loopback_needs_a_certificate(plane: ControlPlane) -> None:
     ask, files = 'curl -sS --max-time 30 --data \'{"key": "AA=="}\'', "/etc/food/kubernetes"
     url = f"--cacert {files}/ca.pem https://127.0.0.1:2379/v3/kv/range"
-    assert "revision" in plane.type("n2", f"{ask} --cert {files}/client.pem --key {files}/client.key {url}").stdout
+    assert "revision" in plane.type("n2", f"{ask} --cert {files}/cert.pem --key {files}/key.pem {url}").stdout
     for refused in (url, "http://127.0.0.1:2379/v3/kv/range"):
         assert "revision" not in plane.type("n2", f"{ask} {refused}", check=False).stdout
-    for user, key in (("nobody", "tls/node.key"), ("nobody", "kubernetes/client.key")):
-        assert "denied" in plane.type("n2", f"runuser -u {user} -- cat /etc/food/{key}", check=False).stderr
+    for key in ("/run/food/food/gateway.pem", f"{files}/key.pem"):
+        assert "denied" in plane.type("n2", f"runuser -u nobody -- cat {key}", check=False).stderr
 
 
 def test_objects_of_up_to_one_and_a_half_mib_are_stored(plane: ControlPlane) -> None:
@@ -457,9 +457,9 @@ def test_a_snapshot_brings_everything_back_after_all_disks_are_lost(plane: Contr
 
 
 def test_kubernetes_works_with_authentication(plane: ControlPlane) -> None:
-    """Later tests start anew, with an empty store or with etcd's data, so this one removes its users again."""
+    """Later tests start anew, with an empty store or with etcd's data, so this one turns it off again."""
     with contextlib.ExitStack() as undo:
-        for words in ("user delete kubernetes", "user delete root", "auth disable"):
+        for words in ("user delete root", "auth disable"):
             undo.callback(plane.type, "n1", f"foodctl {words}")
         plane.follow(*steps("Enable authentication"))
         with goes_back_to_a_snapshot(plane, "authenticated", keeps_versions=False):

@@ -47,6 +47,7 @@ TESTS = (
     "git",
     "haproxy",
     "libc6-dev",
+    "libfaketime",
     "libxml2-utils",
     "lintian",
     "nghttp2-client",

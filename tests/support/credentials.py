@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from support.daemons import Cluster, Node
 from support.foodctl import Foodctl, Result
+from support.real_node import RealNode
 
 from food.shared.security.authority import Authority, Issued
 
@@ -38,15 +39,16 @@ def tls_context(directory: Path) -> ssl.SSLContext:
     return context
 
 
-def foodctl_on(node: Node, *words: object, code: int | None = 0) -> Result:
+def foodctl_on(node: Node | RealNode, *words: object, code: int | None = 0) -> Result:
     """Run foodctl in this process, as root on a node whose run directory is named after the resource."""
-    run_dir = node.run_dir.with_name("food")
+    run_dir = node.run_dir.with_name("food")  # a RealNode's has that name already
     if not run_dir.exists():
         run_dir.symlink_to(node.run_dir)
     socket = str(run_dir / "client.sock")
     with (
         patch.dict(os.environ),
         patch("food.foodctl.credentials.local_socket", lambda _: socket),
+        patch("food.foodctl.users.local_socket", lambda _: socket),
         patch("food.client.target.local_socket", lambda _: socket),
     ):
         os.environ.pop("FOOD_KEY_FILE", None)
