@@ -29,7 +29,7 @@ def test_token_identifies_its_user_until_expiry(monkeypatch):
     assert other.caller(token, "certificate") == other.caller(f"Bearer {token}", None)
     for name in ("a", "ab", "abc"):  # a WebSocket subprotocol cannot contain "="
         assert other.caller(gateway().issue(name, 7).rstrip("="), None).credential == credentials.for_user(name, 7)
-    assert other.caller(token, None) == (credentials.for_user("é" * 64, 7), "é" * 64, b"")
+    assert other.caller(token, None) == Caller(credentials.for_user("é" * 64, 7), "é" * 64)
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S + STEP_S))
     assert other.caller(token, "certificate") == INVALID._replace(expired=credentials.for_user("é" * 64, 7))
 
