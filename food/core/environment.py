@@ -47,6 +47,7 @@ class Environment(NamedTuple):
     fenced_prefixes: tuple[bytes, ...] = ()  # the parameter fenced_leases
     boot: bytes = b""  # this node's boot token, while that parameter is set: food/shared/files/boot_token.py
     witness: str = NO_WITNESS  # the ID of the witness that this node's parameter names, or UNKNOWN_WITNESS
+    kept_witness: str = NO_WITNESS  # one that this node can still call, whatever that parameter names (T19)
     bounds: SizeBounds = SizeBounds()
     takeover_ms: int = 0  # the parameter, or 0 without it: food/core/failover/takeover.py
     promotability: Promotability = Promotability.UNKNOWN

@@ -47,17 +47,20 @@ class DaemonLink:
         instance_id: str,
         reload: Callable[[dict[str, object]], None],
         parameters_differ: Callable[[dict[str, object]], bool],
+        set_witness_in_use: Callable[[str], None],
         log: Callable[[str, str], None],
     ) -> None:
         self._daemon, self._reconciler, self._files = daemon, reconciler, files
         self._adoption, self._bootstrap_record, self._instance = adoption, bootstrap_record, instance
         self._instance_id = instance_id  # the parameter `id`
         self._reload, self._parameters_differ, self._log = reload, parameters_differ, log
+        self._set_witness_in_use = set_witness_in_use
         self._recent_pauses = RecentPauses()  # pauses of the machine that were too short to report so far
         # The values last sent to the daemon:
         self.addresses: Addresses = {}  # of all nodes; empty until the hello packet is sent
         self.keys: Keys = None  # the encryption keys
         self._witness: Witness | None = None
+        self._kept_witness: Witness | None = None
         self._clone_had_data: bool | None = None
         self._backup_made_s: int | None = None
         self._conditions: list[Condition] = []  # health problems
@@ -98,6 +101,8 @@ class DaemonLink:
             if not isinstance(message["needed"], int):
                 raise ValueError("the field 'needed' in the daemon's packet must be an integer")
             self._reconciler.members_changed(voters, message["needed"], away)
+        if "witness_in_use" in message:
+            self._set_witness_in_use(str(message["witness_in_use"]))
         if "indispensable" in message:
             self._reconciler.stalls.is_indispensable = bool(message["indispensable"])
         if "bypassable" in message:
@@ -218,10 +223,11 @@ class DaemonLink:
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
 
-    def send_witness(self, witness: Witness | None) -> None:
-        if self.addresses and witness != self._witness:
+    def send_witness(self, witness: Witness | None, kept: Witness | None) -> None:
+        if self.addresses and (witness, kept) != (self._witness, self._kept_witness):
             self._witness = witness
-            self._daemon.send({"witness": witness})
+            self._kept_witness = kept
+            self._daemon.send({"witness": witness, "kept_witness": kept})
 
     def send_clone_record(self) -> None:
         had_data = self._reconciler.clone_record.had_data

@@ -69,6 +69,7 @@ from food.guardian.startup.validation import check_start_and_find_owner, gateway
 from food.guardian.witness_watch import WitnessWatch
 from food.pacemaker.tools import Instance
 from food.shared.logger import error_location
+from food.shared.parameter_files import in_use_path
 from food.shared.parameters import AUTO, GATEWAY, GATEWAY_ERROR, RELOADABLE
 from food.shared.security.encryption_keys import INSECURE
 
@@ -139,7 +140,7 @@ class Guardian:
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
         self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
         self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, self.report_activity, time.monotonic())
-        self.witness_watch = WitnessWatch(str(self.parameters["data_dir"]))
+        self.witness_watch = WitnessWatch(str(self.parameters["data_dir"]), in_use_path("witness", self.parameters))
         self.witness_watch.configure(self.parameters["witness"], may_be_incomplete=not self.has_resource_parameters)
         self.daemon_link = self.new_daemon_link()
 
@@ -150,6 +151,7 @@ class Guardian:
             instance_id=self.instance_id,
             reload=self.reload,
             parameters_differ=self.parameters_differ,
+            set_witness_in_use=self.witness_watch.set_id_in_use,
             log=self.log,
         )
 
@@ -471,7 +473,7 @@ class Guardian:
         self.daemon_link.send_clone_record()
         if self.daemon.pid:
             self.witness_watch.begin_if_due(now)
-        self.daemon_link.send_witness(self.witness_watch.witness)
+        self.daemon_link.send_witness(self.witness_watch.witness, self.witness_watch.kept)
         if self.reconciler.phase == "up" and self.reconciler.adopted:
             self.activity_watch.begin_if_due(now)
             self.drill_watch.begin_if_due(now)

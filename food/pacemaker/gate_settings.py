@@ -11,7 +11,9 @@ from food.pacemaker.parameters import CIB_BYTES_MAX, read_clones, resolve
 from food.shared.cluster.cmap import parse_cmap
 from food.shared.files.text_file import UnreadableFile, read_bytes
 from food.shared.host.inherited import node_environment
+from food.shared.parameter_files import in_use_path
 from food.shared.parameters import UNKNOWN_PATH
+from food.shared.security.witness_file import read_witness_file
 
 # The file needs no answer from Pacemaker, which is busy during a fencing. Only tests set the variable.
 CIB_FILE = os.environ.get("FOOD_CIB_FILE", "/var/lib/pacemaker/cib/cib.xml")
@@ -42,7 +44,20 @@ def read_gate_settings(resource: str, target: str) -> GateSettings | None:
     if "witness" not in values or not int(values.get("takeover_ms", 0)):
         return None
     target = target or next(node for node in nodes if node != here)
-    return GateSettings(here, target, values["witness"], values.get("data_dir", f"/var/lib/food/{resource}"))
+    witness_path = _file_in_use(values["witness"], in_use_path("witness", {**values, "id": resource}))
+    return GateSettings(here, target, witness_path, values.get("data_dir", f"/var/lib/food/{resource}"))
+
+
+def _file_in_use(path: str, kept_path: str) -> str:
+    """Return the guardian's copy of the witness file if the parameter's file is for another witness, or else `path`."""
+    return path if _witness_id(kept_path) in ("", _witness_id(path)) else kept_path
+
+
+def _witness_id(path: str) -> str:
+    try:
+        return read_witness_file(path, may_be_ambiguous=True).id
+    except ValueError:
+        return ""
 
 
 def _cluster_nodes(cib: ElementTree.Element) -> list[str]:

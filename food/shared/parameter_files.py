@@ -41,9 +41,7 @@ class LastGoodValues:
     """The last good values that this node has saved for an instance."""
 
     def __init__(self, given: Mapping[str, object]) -> None:
-        # Resolve only these, because checking the others needs the configuration file, which is not read yet.
-        location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
-        self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
+        self.path = f"{str(_location(given)['data_dir']).rstrip('/')}.parameters"
         self.gateway_path = self.path.removesuffix("parameters") + "gateway"
         saved = read_json(self.path)
         config = saved.get("config")
@@ -65,6 +63,22 @@ class LastGoodValues:
     def config_substitute(self) -> Mapping[str, Value] | None:
         """The content that replaces an invalid configuration file, or None if none is known."""
         return self._last_good_config
+
+
+def in_use_path(kind: str, given: Mapping[str, object]) -> str:
+    """Return the file in which root keeps a copy of the "secret" or the "witness" file that an instance uses.
+
+    It is not on the data's disk, whose snapshots must not have keys. A trial instance leaves /etc alone, though.
+    """
+    location = _location(given)
+    if location["run_dir"] == _location({"id": location["id"]})["run_dir"]:
+        return f"/etc/food/{location['id']}.{kind}-in-use"
+    return f"{str(location['data_dir']).rstrip('/')}.{kind}-in-use"
+
+
+def _location(given: Mapping[str, object]) -> dict[str, Value]:
+    # Resolve only these, because checking the others needs the configuration file, which may not be read yet.
+    return resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
 
 
 def read_json(path: str) -> dict[str, object]:

@@ -42,6 +42,7 @@ DISARMING_ACTIONS = {
     "promote": Excuse.NO_SUCCESSOR,
     "change_members": Excuse.NO_TAKEOVER,
     "set_witness": Excuse.PENDING_MEMBERSHIP,
+    "forget_witness": Excuse.PENDING_MEMBERSHIP,
     "erase_witness": Excuse.LOST_WITHOUT_WITNESS,
     "set_takeover": Excuse.NO_TAKEOVER,
     "lose_disk": Excuse.LOST_STORE,
@@ -584,8 +585,18 @@ def set_witness(node: Node, witness: str, *further_nodes: str) -> None:
     if witness == NO_WITNESS and node.world.configuration.fencing_lies:
         return
     for changed in (node, *(node.world.nodes[name] for name in further_nodes)):
+        members = changed.local.committed_members
+        if members and members.witness == changed.witness_parameter:
+            changed.kept_witness = members.witness
         changed.witness_parameter = witness
         changed.core.environment = changed.environment()
+
+
+@action
+def forget_witness(node: Node) -> None:
+    """Lose the copy of the file of the witness in use, so that only the parameter's can be called."""
+    node.kept_witness = NO_WITNESS
+    node.core.environment = node.environment()
 
 
 @action

@@ -18,7 +18,7 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
 from food.core.two_nodes.pair import DeclaredDead
 from food.core.two_nodes.proof import PeerCheck, ProcessId
-from food.shared.wire.witness import WitnessCall, WitnessReply
+from food.shared.wire.witness import NO_WITNESS, WitnessCall, WitnessReply
 from search.clients import READ_ALL, Request
 from search.configurations import TINY_BOUNDS
 from search.harm import FalseConfirmation, HiddenStall, LostWrite, NotDurable, ReorderedWrites
@@ -49,6 +49,7 @@ class Node:
         self.now_ms = 1_000
         self.pacemaker = NodeRecord(name)
         self.witness_parameter = world.configuration.witness
+        self.kept_witness = NO_WITNESS
         self.overrides: dict[str, Any] = {}  # the fields of its `Environment` that actions have changed
         self.watchers = Watchers(self)
         self.budget = LARGE
@@ -96,6 +97,7 @@ class Node:
             had_store=self.disk_count > 1,
             boot=self.boot if parameters.get("fenced_prefixes") else b"",
             witness=self.witness_parameter,
+            kept_witness=self.kept_witness,
             bounds=TINY_BOUNDS,
         )._replace(**parameters)
 

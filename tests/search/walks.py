@@ -96,6 +96,8 @@ def _disks(node: Node) -> Iterator[list[Action]]:
 def _witnesses(node: Node) -> Iterator[list[Action]]:
     values = (*WITNESSES, NO_WITNESS, UNKNOWN_WITNESS)
     yield [("set_witness", node.name, value, *others) for value in values for others in ((), node.peers)]
+    if node.kept_witness not in (NO_WITNESS, node.witness_parameter):
+        yield [("forget_witness", node.name)]
     if node.witness_parameter in node.world.witnesses.records:
         yield [("erase_witness", node.name)]
 

@@ -86,6 +86,7 @@ class ScriptedWitness(ScriptedSimulation):
         self.invariants.__class__ = WitnessedInvariants
         self.witnesses = Witnesses()
         self.parameters = dict.fromkeys(self.names, NO_WITNESS)
+        self.kept = dict.fromkeys(self.names, NO_WITNESS)  # as the guardians keep them
         self.cut_from_witness: set[str] = set()
         self.calls: list[tuple[str, WitnessCall]] = []  # all that were made, with the caller
 
@@ -97,7 +98,10 @@ class ScriptedWitness(ScriptedSimulation):
 
     def run_iteration(self, *names: str) -> None:
         for node in (self.node(name) for name in names or self.names if self.node(name).up):
-            node.change_environment(witness=self.parameters[node.name])
+            members = node.running.local.committed_members
+            if members and members.witness in (NO_WITNESS, self.parameters[node.name]):
+                self.kept[node.name] = members.witness
+            node.change_environment(witness=self.parameters[node.name], kept_witness=self.kept[node.name])
             node.run_iteration()
             if node.up and (call := node.running.witness.start_due_call(node.now)):
                 self.calls.append((node.name, call))

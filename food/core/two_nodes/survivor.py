@@ -217,7 +217,7 @@ class Survivor:
             return False  # neither member could continue
         if now_ms - peer.polled_ms >= SILENT_MS or self._pair.termination_cause(peer):
             return False  # nobody would hear it, and this member may be the only one left
-        can_both_use_witness = peer.reply.witness == self._witness.offered_id == members.witness
+        can_both_use_witness = peer.reply.witness == self._witness.usable_id == members.witness
         if can_both_use_witness and not follows_primary:
             return False  # the whole cluster may be stopping, and either node should be able to start alone later
         self._witness.renounce(members)

@@ -36,6 +36,17 @@ RETRY_MS = 250  # after a failed call, while a claim is wanted
 assert CALL_INTERVAL_MS + CALL_TIMEOUT_MS <= READ_GAP_MS
 
 
+class NextWitness:
+    """The reads of a witness that the parameter names while the membership still uses another one (T19)."""
+
+    def __init__(self, witness_id: str):
+        self.id = witness_id
+        self.record: Record | None = None
+        self.error: str | None = None  # why the last read failed; "" if it succeeded, None before the first
+        self.call_number = 0  # of the last read, which replaces an earlier one that has had no reply
+        self.due_ms = 0
+
+
 class Witness:
     """This member's knowledge of its cluster's record at the witness, and of renunciations."""
 
@@ -58,6 +69,8 @@ class Witness:
         # When the last call with a reply began, and for how long the witness had then heard no other node (O17).
         self.last_solitude = 0, 0
         self._call_count = 0
+        self._next: NextWitness | None = None
+        self._older_peers_offer: str | None = None  # `PollReply.witness`, if the peer sends no `offered_witness`
         self._wants_claim = False  # this member leads or campaigns, and its peer seems to be gone
         self._is_serving = False  # it is the primary
         self._is_takeover = False  # only the peer's silence suggests that it is gone
@@ -105,7 +118,7 @@ class Witness:
             return fault
         if not self._may_claim(members) or self._is_outdated(members) or self._claimant(members):
             return self._peer_may_be_newer(members)
-        if self._local.environment.witness != members.witness:
+        if self.used_id != members.witness:
             return Code.WITNESS_DIFFERS(node=self._local.member.node)
         return self._fault(members)
 
@@ -114,6 +127,8 @@ class Witness:
 
         Its disk may be an older copy, or a survivor may have abandoned it. An unreachable witness is no obstacle.
         """
+        if self._local.environment.witness != members.witness:
+            return None  # a new witness file is the remedy for a record that is foreign or ahead
         if not members.away or not members.witness or self._id != members.witness:
             return None
         if self._error is None or (self._record and _is_foreign(self._record, members)):
@@ -147,27 +162,32 @@ class Witness:
             is_peer_outdated = _is_ahead(self._own_record(members), reply.membership_number, reply.last.index)
             self._is_ahead_of_both = is_peer_outdated and self._is_outdated(members)
             self._peer_lacks_witness_in = 0 if reply.witness == members.witness else reply.membership_number
-            self._peer_saw_no_witness = self.offered_id != members.witness
+            self._peer_saw_no_witness = self.usable_id != members.witness
+            self._older_peers_offer = reply.witness if reply.offered_witness is None else None
 
     def _record_ahead(self, members: MemberList) -> Condition | None:
         """Return a condition if neither member has what the record shows, so that waiting for the peer cannot help."""
         return Code.WITNESS_RECORD_AHEAD() if self._is_ahead_of_both and self._is_outdated(members) else None
 
     def _fault(self, members: MemberList) -> Condition | None:
-        """Return why the witness that this node's parameter names cannot be used, or None if it can (T17)."""
+        """Return why the witness `used_id` cannot be used, or None if it can (T17)."""
+        error = self._error if self._id == self.used_id else None
+        return self._call_fault(error, self._record, members) or self._record_ahead(members)
+
+    def _call_fault(self, error: str | None, record: Record | None, members: MemberList) -> Condition | None:
         node = self._local.member.node
-        if self._error != "" or self._id != self._local.environment.witness:
-            return Code.WITNESS_UNREACHABLE(node=node, detail=self._error or "no reply yet")
-        if self._record is None or _is_foreign(self._record, members):
+        if error != "":
+            return Code.WITNESS_UNREACHABLE(node=node, detail=error or "no reply yet")
+        if record is None or _is_foreign(record, members):
             return Code.WITNESS_RECORD_LOST(node=node)
-        return self._record_ahead(members)
+        return None
 
     # --- A store that has lost saves (M11) ---
 
     def awaited_first_reply(self) -> Condition | None:
         """Return a condition until this process's first call to its membership's witness has succeeded or failed."""
         members = self._consulting_members()
-        if members is None or not members.witness or members.witness != self._local.environment.witness:
+        if members is None or not members.witness or members.witness != self.used_id:
             return None
         return self._fault(members) if self._error is None else None
 
@@ -241,13 +261,56 @@ class Witness:
     # --- Changes of the membership (T19) ---
 
     @property
+    def used_id(self) -> str:
+        """The ID of the committed membership's witness if this node has kept its file, or else the parameter's.
+
+        Otherwise a pair could not fail over from the moment that one node's parameter changes until both agree.
+        """
+        environment = self._local.environment
+        if environment.kept_witness in (NO_WITNESS, environment.witness):
+            return environment.witness
+        members = self._consulting_members()
+        return members.witness if members and members.witness == environment.kept_witness else environment.witness
+
+    @property
+    def usable_id(self) -> str:
+        """`used_id`, or UNKNOWN_WITNESS while that witness cannot be used."""
+        members = self._local.committed_members
+        if self.used_id == NO_WITNESS:
+            return NO_WITNESS
+        return UNKNOWN_WITNESS if members is None or self._fault(members) else self.used_id
+
+    @property
     def offered_id(self) -> str:
         """The ID of the witness that this node's parameter names, or UNKNOWN_WITNESS while that cannot be used."""
         configured = self._local.environment.witness
-        members = self._local.committed_members
+        if configured == self.used_id:
+            return self.usable_id
         if configured == NO_WITNESS:
             return NO_WITNESS
-        return UNKNOWN_WITNESS if members is None or self._fault(members) else configured
+        is_usable = self._next and self._next.id == configured and not self._next_fault(self._next)
+        return configured if is_usable else UNKNOWN_WITNESS
+
+    @property
+    def reported_id(self) -> str:
+        """`usable_id`, unless an older peer waits to see `offered_id` in its place before it changes the witness."""
+        offered = self.offered_id
+        is_awaited = offered == self._older_peers_offer and offered != UNKNOWN_WITNESS  # compat: 0.11
+        return offered if is_awaited else self.usable_id
+
+    def _next_fault(self, following: NextWitness) -> Condition | None:
+        members = self._local.committed_members
+        assert members is not None
+        return self._call_fault(following.error, following.record, members)
+
+    def _read_next_if_due(self, now_ms: int) -> WitnessCall | None:
+        following = self._next
+        if following is None or now_ms < following.due_ms:
+            return None
+        self._call_count += 1
+        following.call_number = self._call_count
+        following.due_ms = now_ms + CALL_INTERVAL_MS
+        return WitnessCall(self._call_count, following.id)
 
     def is_decided(self, members: MemberList) -> bool:
         """Return whether a member has claimed or renounced `members`, so that only one of them could go on alone."""
@@ -287,6 +350,8 @@ class Witness:
         if members is None or (not members.witness and configured in (NO_WITNESS, UNKNOWN_WITNESS)):
             return None
         fault = self._fault(members) if self._error is not None else None
+        if configured not in (self.used_id, UNKNOWN_WITNESS):  # a fault of the witness that is to go needs no repair
+            fault = self._next_fault(self._next) if self._next and self._next.error is not None else None
         if not fault and self._unchanged_reads >= UNCHANGED_READS_MAX:
             fault = Code.WITNESS_COPIED(node=self._local.member.node)
         if members.witness and members.replaces and len(members.members) == 1 and not self._has_closed(members):
@@ -317,15 +382,20 @@ class Witness:
         self._is_serving = is_serving
         self._is_takeover = is_takeover
         self._has_contact = self._has_contact and wants_claim
-        if self._local.environment.witness != self._id:
-            self._switch_to(self._local.environment.witness)
+        if self.used_id != self._id:
+            self._switch_to(self.used_id)
+        configured = self._local.environment.witness
+        if configured in (self._id, NO_WITNESS, UNKNOWN_WITNESS):
+            self._next = None
+        elif self._next is None or self._next.id != configured:
+            self._next = NextWitness(configured)
         if self._call and self._called_ms is not None and now_ms - self._called_ms >= CALL_TIMEOUT_MS:
             self._call = None
             self._error = f"no reply within {CALL_TIMEOUT_MS // 1000} s"
             self._history.on_failure()
 
     def _switch_to(self, witness_id: str) -> None:
-        """Forget what was known about the former witness, because the parameter names another one."""
+        """Forget what was known about the former witness, because another one is used from now on."""
         self._id = witness_id
         self._record = None
         self._error = None
@@ -344,6 +414,9 @@ class Witness:
 
     def start_due_call(self, now_ms: int) -> WitnessCall | None:
         """Return the call to make now, or None. The caller carries it out, and passes the result to `on_reply`."""
+        return self._start_call_in_use(now_ms) or self._read_next_if_due(now_ms)
+
+    def _start_call_in_use(self, now_ms: int) -> WitnessCall | None:
         if self._id in (NO_WITNESS, UNKNOWN_WITNESS) or self._call:
             return None
         if members := self._consulting_members():
@@ -410,6 +483,10 @@ class Witness:
 
     def on_reply(self, reply: WitnessReply) -> None:
         """Record the result of the call in progress, and ignore a reply to any other call."""
+        if self._next and reply.number == self._next.call_number:
+            self._next.error = reply.error
+            self._next.record = parse_record(reply.record)
+            return
         if self._call is None or reply.number != self._call.number:
             return
         assert self._called_ms is not None

@@ -68,6 +68,7 @@ class GuardianClient:
         self._log = log
         self._condition_log = ConditionLog(log)
         self._members: MemberList | None = None  # as last sent to the guardian
+        self._witness_in_use: str | None = None  # as last sent to the guardian
         self._is_indispensable = False  # as last sent to the guardian
         self._is_bypassable = False  # as last sent to the guardian
         self._score: DesiredScore | None = None  # as last requested
@@ -119,6 +120,9 @@ class GuardianClient:
         """
         self._now_ms = now_ms
         self._report_members()
+        if (committed := self._replica.local.committed_members) and committed.witness != self._witness_in_use:
+            self._witness_in_use = committed.witness
+            self._pipe.send(witness_in_use=committed.witness)
         if (is_needed := is_indispensable(self._replica, now_ms)) != self._is_indispensable:
             self._is_indispensable = is_needed
             self._pipe.send(indispensable=is_needed)

@@ -15,27 +15,44 @@ from food.shared.witness_link import WitnessLink
 
 
 class WitnessClient:
-    """The daemon's link to its witness. Without a witness, it opens nothing."""
+    """The daemon's link to its witness, and during a change also to the next one. Without a witness, it opens none."""
 
     def __init__(self, replica: Replica, health: NodeHealth, transport: Transport, log: Callable[[str], None]):
         self._health, self._replica, self._transport, self._log = health, replica, transport, log
         self._addresses: Sequence[str] = ()
-        self._link: WitnessLink | None = None
-        self.descriptor: int | None = None  # of that link, in the transport's wait set
+        self._links: dict[str, tuple[Witness, WitnessLink]] = {}  # by witness ID
+        self.descriptors: set[int] = set()  # of those links, in the transport's wait set
 
-    def configure(self, witness: Witness | None) -> None:
-        """Apply the guardian's description of the witness file. None means that the parameter is unset."""
-        self.close()
+    def configure(self, witness: Witness | None, kept: Witness | None = None) -> None:
+        """Apply the guardian's description of the witness file. None means that the parameter is unset.
+
+        `kept` is the file of the witness that the membership uses. A link stays open unless its file has changed.
+        """
         witness_id = NO_WITNESS if witness is None else UNKNOWN_WITNESS
+        kept_id = WitnessFile.parse(kept["file"]).id if kept else NO_WITNESS
+        wanted = {kept_id: kept} if kept else {}
         self._addresses, self._health.witness_address = (), ""
         if witness and witness["file"]:
             file = WitnessFile.parse(witness["file"])
             self._addresses, self._health.witness_address = witness["addresses"], file.address
-            witness_id, self._link = file.id, WitnessLink(self._transport.context, file, witness["addresses"])
-            self.descriptor = self._link.fileno()
-            self._transport.add_to_wait_set(self.descriptor)
+            witness_id = file.id
+            wanted[witness_id] = witness
+        self._set_links(wanted)
+        self._replica.environment = self._replica.environment._replace(witness=witness_id, kept_witness=kept_id)
+
+    def _set_links(self, wanted: Mapping[str, Witness]) -> None:
+        for witness_id, (witness, link) in [*self._links.items()]:
+            if wanted.get(witness_id) != witness:
+                link.close()  # which also removes its descriptor from the wait set
+                del self._links[witness_id]
+        for witness_id in wanted.keys() - self._links.keys():
+            witness = wanted[witness_id]
+            file = WitnessFile.parse(witness["file"])
+            link = WitnessLink(self._transport.context, file, witness["addresses"])
+            self._links[witness_id] = witness, link
+            self._transport.add_to_wait_set(link.fileno())
             self._log(f"witness file loaded: witness {witness_id} at {file.address}")
-        self._replica.environment = self._replica.environment._replace(witness=witness_id)
+        self.descriptors = {link.fileno() for _, link in self._links.values()}
 
     def locate(self, links: Mapping[str, str]) -> None:
         """Record whether the witness runs on a node. `links` has each node's addresses, separated by commas."""
@@ -44,24 +61,25 @@ class WitnessClient:
 
     @property
     def is_calling(self) -> bool:
-        return self._link is not None and self._link.deadline_ms is not None
+        return any(link.deadline_ms is not None for _, link in self._links.values())
 
     def receive(self, ready: Set[object], now_ms: int) -> bool:
-        """Pass the core the reply to its call, or the reason why that has failed. Return whether there was one."""
-        if (link := self._link) is None:
-            return False
-        is_overdue = link.deadline_ms is not None and now_ms >= link.deadline_ms
-        return (is_overdue or self.descriptor in ready) and self._deliver(link.receive(now_ms))
+        """Pass the core the replies to its calls, or the reasons why they failed. Return whether there was one."""
+        has_reply = False
+        for _, link in self._links.values():
+            is_overdue = link.deadline_ms is not None and now_ms >= link.deadline_ms
+            if is_overdue or link.fileno() in ready:
+                has_reply |= self._deliver(link.receive(now_ms))
+        return has_reply
 
     def start_due_call(self, now_ms: int) -> None:
         """Send the core's next call. Call this after the iteration's tick, in which the core sees a new witness."""
-        if self._link and (call := self._replica.witness.start_due_call(now_ms)):
-            self._deliver(self._link.start(call, now_ms))
+        if self._links and (call := self._replica.witness.start_due_call(now_ms)):
+            _, link = self._links[call.witness]
+            self._deliver(link.start(call, now_ms))
 
     def close(self) -> None:
-        if self._link:
-            self._link.close()  # which also removes its descriptor from the wait set
-            self._link = self.descriptor = None
+        self._set_links({})
 
     def _deliver(self, reply: WitnessReply | None) -> bool:
         if reply:

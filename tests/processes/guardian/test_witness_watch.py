@@ -53,6 +53,24 @@ def test_the_daemon_follows_the_file_and_keeps_its_witness_while_file_or_paramet
     eventually("no witness", lambda: told(node) == [*expected, None] and not warnings(node))
 
 
+def test_the_file_of_the_witness_in_use_outlasts_its_replacement_and_a_restart(node):
+    node.set_constants({"witness_watch.EVERY_S": 0.05})
+    old = write(path := node.directory / "witness", "a")
+    copy = node.directory / f"{node.options['data_dir']}.witness-in-use"
+    node.up("backup", 100, "--witness", str(path))
+    node.send_from_daemon({"witness_in_use": "a" * 16})
+    eventually("the copy", lambda: node.heard("kept_witness")[-1:] == [old])
+    assert copy.stat().st_mode & 0o077 == 0
+    assert node.stop() == 0
+    new = write(path, "b")
+    node.start("--witness", str(path))
+    eventually("both", lambda: (node.heard("witness")[-1:], node.heard("kept_witness")[-1:]) == ([new], [old]))
+    node.send_from_daemon({"witness_in_use": "b" * 16})
+    eventually("the new copy", lambda: copy.read_text() == new["file"])
+    node.send_from_daemon({"witness_in_use": ""})
+    eventually("no copy", lambda: node.heard("kept_witness")[-1] is None and not copy.exists())
+
+
 def test_what_0_6_0_accepted_still_starts_and_gets_a_warning(node):
     expected = write(path := node.directory / "witness", "a")
     path.write_text(f"address old.example:1\n{expected['file']}")

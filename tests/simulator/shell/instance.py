@@ -76,7 +76,7 @@ class Instance(Guardian):
         self.arguments = self.parameters = None
         self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
-        self.witness_watch = WitnessWatch("unused")
+        self.witness_watch = WitnessWatch("unused", "unused")
         self.witness_watch.configure(None, may_be_incomplete=False)
         self.daemon = Daemon(self)
         self.daemon_link = self.new_daemon_link()

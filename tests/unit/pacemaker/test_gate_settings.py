@@ -1,10 +1,13 @@
 """Which configurations let the witness decide the wait of a fence gate whose daemon does not answer."""
 
 import pytest
+from support.fake_cli import write_secret
 
 from food.pacemaker import gate_settings
 from food.pacemaker.gate_settings import GateSettings, read_gate_settings
 from food.shared.parameters import UNKNOWN_PATH
+from food.shared.security.encryption_keys import ClientKeys
+from food.shared.security.witness_file import WitnessFile
 
 pytestmark = pytest.mark.quick
 
@@ -37,6 +40,15 @@ def write_cib(tmp_path, monkeypatch):
 def test_the_witness_of_a_pair_with_the_takeover_decides(write_cib, parameters, target):
     write_cib(parameters)
     assert read_gate_settings("food", target) == GateSettings("n1", "n2", "/w", DATA_DIR)
+
+
+@pytest.mark.parametrize(("kept_id", "used"), [("a", "witness"), ("b", "data.witness-in-use")])
+def test_the_witness_in_use_decides_while_the_parameter_names_the_next_one(write_cib, tmp_path, kept_id, used):
+    for name, witness_id in (("witness", "a"), ("data.witness-in-use", kept_id)):
+        file = WitnessFile(witness_id * 16, name, 10001, ClientKeys(bytes(32), bytes(32)))
+        write_secret(tmp_path / name, file.format().encode())
+    write_cib(GATED | {"witness": tmp_path / "witness", "data_dir": tmp_path / "data", "args": "--run-dir /trial"})
+    assert read_gate_settings("food", "n2").witness_path == str(tmp_path / used)
 
 
 @pytest.mark.parametrize("missing", GATED)

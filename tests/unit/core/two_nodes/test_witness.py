@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from simulator.scripted import paired
 from simulator.witness import witnessed_pair
-from support.marks import only_long
+from support.marks import only_long, plain_cases
 
 from food.conditions.catalog import Code
 from food.core.failover.promotion_score import Blocked
@@ -290,17 +290,66 @@ def test_the_witness_changes_only_when_both_members_agree_even_if_it_is_gone(is_
         sim.set_parameter(others, "n2")
         sim.run(1_000)
         assert sim.invariants.members.witness == "w1"
-        assert Code.WITNESS_DIFFERS in codes(sim, "n1") & {*blockers(sim)}
+        assert Code.WITNESS_DIFFERS in codes(sim, "n1")
     sim.set_parameter(new)
     sim.run(1_500)
     assert sim.invariants.members.witness == new and blockers(sim) == {None}
     assert sim.replica("n1").witness.problem() is None
 
 
-def test_an_outdated_parameter_does_not_bypass_the_witness():
+@pytest.mark.parametrize("has_kept_it", [False, True])
+def test_an_outdated_parameter_does_not_bypass_the_witness(has_kept_it):
     sim = witnessed_pair()
     sim.set_parameter(NO_WITNESS, "n2")
+    if has_kept_it:
+        sim.cut_from_witness = {"n2"}
+    else:
+        sim.kept["n2"] = NO_WITNESS
     assert not try_to_write_alone(sim, "n2", "n1")
+
+
+@plain_cases(1)
+@pytest.mark.parametrize("is_power_cut", [False, True])
+@pytest.mark.parametrize(("survivor", "lost"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize("changed", ["n1", "n2"])
+@pytest.mark.parametrize("new", ["w2", NO_WITNESS, UNKNOWN_WITNESS, "missing"])
+def test_a_half_made_change_leaves_the_failover(new, changed, survivor, lost, is_power_cut):
+    sim = witnessed_pair()
+    sim.witnesses.add()
+    sim.set_parameter(new, changed)
+    sim.run(1_000)
+    assert blockers(sim) == {None}
+    assert (Code.WITNESS_RECORD_LOST if new == "missing" else Code.WITNESS_DIFFERS) in codes(sim, changed)
+    if is_power_cut:
+        cut_power(sim, survivor)
+    assert try_to_write_alone(sim, survivor, lost)
+    assert sim.invariants.members.witness == "w1" and sim.record().claimant_node == survivor
+
+
+def test_the_next_witness_is_offered_only_once_it_has_answered():
+    sim = witnessed_pair()
+    sim.cut_from_witness = {"n2"}
+    sim.set_parameter(sim.witnesses.add())
+    sim.run(1_000)
+    assert sim.invariants.members.witness == "w1" and sim.replica("n2").witness.offered_id == UNKNOWN_WITNESS
+    sim.cut_from_witness = set()
+    sim.run(NOTICE_MS)
+    assert sim.invariants.members.witness == "w2" and blockers(sim) == {None}
+
+
+@pytest.mark.parametrize("older", ["n1", pytest.param("n2", marks=only_long)])
+def test_the_witness_changes_beside_a_member_that_keeps_none(older):  # compat: 0.11
+    sim = witnessed_pair()
+    for replica in map(sim.replica, sim.names):  # the older one neither sends nor reads that field
+        replica.add_health = lambda reply, add=replica.add_health: add(reply)._replace(offered_witness=None)
+    sim.kept[older] = NO_WITNESS
+    sim.set_parameter(sim.witnesses.add(), older)
+    sim.run(1_000)
+    newer = sim.replica("n2" if older == "n1" else "n1").witness
+    assert newer.reported_id == "w1"
+    sim.set_parameter("w2")
+    sim.run(1_500)
+    assert sim.invariants.members.witness == "w2"
 
 
 @only_long
