@@ -26,7 +26,8 @@ from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_t
 from food.shared.net.addresses import is_numeric_address
 from food.shared.net.ip_version import preferred_address
 from food.shared.security.curve import client_keys
-from food.shared.security.encryption_keys import INSECURE, derive, read_secret
+from food.shared.security.encryption_keys import INSECURE, derive
+from food.shared.security.secret_in_use import read_secret_in_use
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PORT_DEFAULT = "9999"
@@ -149,7 +150,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
         # If both are set, food encrypts.
         if parameters.get("plaintext") == INSECURE and "key_file" not in parameters:
             return endpoints, INSECURE
-        secret, source = read_secret(parameters.get("key_file"))
+        secret, source = read_secret_in_use({**parameters, "id": name})
     except ValueError as error:
         raise Unavailable(f"{NO_FALLBACK}: {error}") from None
     return endpoints, memory_file(format_key_file(client_keys(derive(secret, name, source)), "made by foodctl"))

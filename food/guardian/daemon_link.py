@@ -261,6 +261,11 @@ class DaemonLink:
             self._cib_update_error = text
             self._daemon.send({"unreported": text})
 
+    def send_keys(self, keys: Keys) -> None:
+        if self.addresses and keys != self.keys:
+            self.keys = keys
+            self._daemon.send({"keys": keys})
+
     def send_settings(self, settings: Settings, keys: Keys) -> None:
         packet: ToDaemon = {"settings": settings}
         if keys != self.keys:

@@ -49,6 +49,8 @@ from food.guardian.processes import (
 from food.guardian.reconciler import Reconciler
 from food.guardian.reload import Reload, ReloadResult
 from food.guardian.run_directory import AUTHORITY_FILE, CERTIFICATE_FILE, SOCKETS, RunDirectory
+from food.guardian.secret_change import ATTRIBUTE as NEXT_KEYS_ATTRIBUTE
+from food.guardian.secret_change import SecretChange
 from food.guardian.startup.bootstrap_record import BootstrapRecord
 from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import (
@@ -93,7 +95,8 @@ class Guardian:
         self.last_good = LastGoodParameters(given)
         self.start_check = StartCheck(self.last_good)  # periodically checks whether a restart would succeed
         effective = self.last_good.load_and_resolve(given)
-        self.parameters, self.secret = effective.parameters, effective.secret
+        self.parameters = effective.parameters
+        self.secrets = [effective.secret_in_use, effective.secret]  # until the daemon has its keys
         self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
         self.foreground = foreground
         self.instance_id = str(self.parameters["id"])  # names the instance's directories, log and keys
@@ -137,6 +140,9 @@ class Guardian:
         self.gateway_argv: list[str] = []  # the last command line for which a certificate was ready
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
+        copy_path = in_use_path("secret", self.parameters)
+        reading = CibReading(self.reconciler.cib_version)
+        self.secret_change = SecretChange(copy_path, self.instance_id, self.instance, reading, self.log)
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
         self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
         self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, self.report_activity, time.monotonic())
@@ -244,6 +250,7 @@ class Guardian:
             self.reloader.cancel()
             self.gateway_settings.cancel()
             self.node_certificate.cancel()
+            self.secret_change.cancel()
             self.witness_watch.cancel()
             self.activity_watch.cancel()
             self.drill_watch.cancel()
@@ -368,7 +375,7 @@ class Guardian:
             # A long sleep must not look like a pause of the machine.
             pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             timers = self.reconciler.wake_at(now), self.cli_runner.wake_at(), self.gateway.wake_at(now)
-            now = self.wait(now, min(*timers, pause_check_at))
+            now = self.wait(now, min(*timers, pause_check_at, self.secret_change.switch_at))
             self.stop_if_lock_file_removed(now)
             self.act(now)
 
@@ -445,7 +452,11 @@ class Guardian:
         elif write_error := self.last_good.on_child_exit(pid, now):
             self.log("warning", write_error)
         elif (conditions := self.start_check.on_child_exit(pid)) is not None:  # would a restart succeed?
-            self.set_parameter_conditions(conditions)
+            if self.start_check.has_other_secret:
+                self.start_check.expedite()
+                self.reloader.request(self.arguments)
+            else:
+                self.set_parameter_conditions(conditions)
             self.daemon_link.send_backup_time(self.start_check.backup_made_s)
         elif reload_result := self.reloader.on_child_exit(pid):
             self.apply_reload(reload_result)
@@ -453,6 +464,7 @@ class Guardian:
             self.witness_watch.on_child_exit(pid)
             or self.gateway_settings.on_child_exit(pid, now)
             or self.node_certificate.on_child_exit(pid)
+            or self.secret_change.on_child_exit(pid, now)
             or self.activity_watch.on_child_exit(pid, now)
             or self.drill_watch.on_child_exit(pid, now)
             or self.fencing_watch.on_child_exit(pid, now)
@@ -478,6 +490,7 @@ class Guardian:
             self.activity_watch.begin_if_due(now)
             self.drill_watch.begin_if_due(now)
             self.fencing_watch.begin_if_due(self.reconciler.other_members, self.parameters, now)
+        self.advance_secret_change(now)
         expects_start = self.signals.is_restart or self.reconciler.phase == "dead"
         self.gateway.may_linger = expects_start and not self.external
         self.reconcile_gateway(now)
@@ -491,7 +504,7 @@ class Guardian:
         )
         if self.reconciler.phase == "up" and not self.reloader.is_pending:
             self.last_good.persist(self.parameters, now)  # as the fallback for invalid values at a later start
-            self.start_check.begin_if_due(self.arguments, self.parameters, self.daemon_link.keys, now)
+            self.start_check.begin_if_due(self.arguments, self.parameters, self.secret_change.file_keys, now)
         if self.reconciler.decide_kill(now):
             is_promoted = (
                 self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted
@@ -516,6 +529,20 @@ class Guardian:
         self.maintain_crash_reporter(now)
         if self.logger:
             self.logger.flush()
+
+    def advance_secret_change(self, now: float) -> None:
+        """Show the other nodes a new secret, and give the daemon its keys once that is decided."""
+        reconciler, change = self.reconciler, self.secret_change
+        self.daemon_link.send_keys(change.keys)
+        if reconciler.phase != "up" or reconciler.is_stopping_or_releasing:
+            change.cancel()
+            return
+        # An empty store does not know the members, so any node may be one.
+        other_nodes = [node for node in reconciler.nodes.addresses or () if node != self.instance.node]
+        change.begin_if_due(reconciler.other_members if reconciler.has_members else other_nodes, now)
+        name = NEXT_KEYS_ATTRIBUTE.format(self.instance.resource)
+        if change.attribute and reconciler.adopted and reconciler.attributes.set_own(name, change.attribute):
+            self.daemon_link.persist_attribute_names(now)
 
     def run_tools(self, now: float) -> None:
         self.reconciler.failure_report.wall_clock_offset_s = time.time() - time.monotonic()
@@ -668,7 +695,10 @@ class Guardian:
         self.files.remove("reason")
         if self.external:  # the daemon now loads its store, within the unit's start timeout
             self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
-        keys, self.secret = keys_packet(self.secret, self.instance_id), None  # while the daemon imports its modules
+        # This runs while the daemon imports its modules.
+        self.secret_change.start(*(keys_packet(secret, self.instance_id) for secret in self.secrets))
+        self.secrets = []
+        keys = self.secret_change.keys
         self.daemon_link.send_hello(self.parameters, keys, self.witness_watch.witness, self.conditions())
 
     def conditions(self) -> list[Condition]:
@@ -681,7 +711,7 @@ class Guardian:
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, *self.gateway_conditions(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
-        problems = *others, *watched, self.attribute_condition()
+        problems = self.secret_change.condition, *others, *watched, self.attribute_condition()
         return [*self.parameter_conditions, *filter(None, problems), *self.gateway.warnings]
 
     def gateway_conditions(self) -> list[Condition | None]:
@@ -739,7 +769,8 @@ class Guardian:
         names = [name for name in RELOADABLE if name not in GATEWAY or GATEWAY_ERROR not in parameters]
         changes = [f"{name}={parameters[name]}" for name in names if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
-        self.daemon_link.send_settings(parameters, result.keys)
+        self.secret_change.on_file_read(result.keys, is_requested=before["key_file"] != parameters["key_file"])
+        self.daemon_link.send_settings(parameters, self.secret_change.keys)
 
     def set_parameter_conditions(self, conditions: list[Condition]) -> None:
         """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""

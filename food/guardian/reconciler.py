@@ -146,6 +146,7 @@ class Reconciler:
             self.clone_record,
             self.stalls,
         )
+        self.has_members = False  # the daemon has reported a membership
         self.other_members: list[str] = []  # node names, including members that were dropped while they are down
         self._job_kinds = self._build_job_kinds()
 
@@ -210,6 +211,7 @@ class Reconciler:
         `away` names the remaining members, which do not count toward that number.
         """
         self.stalls.members_changed(voters, needed)
+        self.has_members = True
         self.other_members = [*voters, *away]
         self.default_score.set_peers(self.other_members if self.role == "primary" else [])
 

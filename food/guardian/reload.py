@@ -3,6 +3,7 @@
 That reads the key file and looks up its owner, so it may wait for a disk or for a directory service.
 """
 
+import contextlib
 import json
 from collections.abc import Mapping
 
@@ -10,6 +11,7 @@ from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import LastGoodParameters, shortened
 from food.guardian.startup.preflight import keys_packet
+from food.shared.files.durable import sync_parent, sync_path
 from food.shared.parameters import Value
 
 RETRY_S = 1.0  # after a child could not be forked, or was killed
@@ -68,6 +70,10 @@ class Reload:
             effective = self._last_good.resolve(arguments)
         except ValueError as error:
             return json.dumps([None, None, [shortened(error)]])
+        if effective.secret and effective.secret != effective.secret_in_use:
+            with contextlib.suppress(OSError):  # the others rely on this node to have it, also after a power loss
+                sync_path(effective.secret[1])
+                sync_parent(effective.secret[1])
         return json.dumps([effective.parameters, keys_packet(effective.secret, self._instance_id), effective.warnings])
 
     def on_child_exit(self, pid: int) -> ReloadResult | None:

@@ -173,6 +173,7 @@ class Clone:
         secret = os.urandom(64)
         for node in self:
             write_secret(Path(node.environment["OCF_RESKEY_key_file"]), secret)
+            node.cli.force_secret(derive(secret, "food", "").name)
         self.key_file.write_text(format_key_file(client_keys(derive(secret, "food", "")), "of the test"))
 
     def client(self, node: Node | None = None) -> Client:

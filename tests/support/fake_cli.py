@@ -27,6 +27,7 @@ case $tool in attrd_updater | crm_*)  # GLib cannot convert their arguments in t
         { echo "$tool: Invalid byte sequence in conversion input" >&2; exit 64; } ;;
 esac
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
+case $* in *node_state*-next-keys*) [ -e next-keys ] || exit 105; exec cat next-keys ;; esac
 case $* in *self::clone*) [ -e clone ] || exit 105; exec cat clone ;; esac
 [ ! -e "output.$tool" ] || cat "output.$tool"
 action= name= node= value= file=score
@@ -115,6 +116,10 @@ class FakeCli:
         """Make cibadmin report these food resources."""
         cib = "".join(f'<primitive class="ocf" id="{name}" provider="food" type="food"/>' for name in names)
         (self.directory / "output.cibadmin").write_text(f"<resources>{cib}</resources>")
+
+    def force_secret(self, name: str) -> None:
+        """Make cibadmin report that an operator has forced the switch to the secret with this name."""
+        write_atomically(self.directory / "next-keys", f'<nvpair name="#food-force-keys" value="{name}"/>')
 
     def make_n2_promotable(self) -> dict[str, object]:
         """Give n2 a score, and return the packet in which a daemon reports n2 as its only peer."""

@@ -68,6 +68,12 @@ class AttributeController(Controller):
         self.exit_attributes = exit_attributes
         self._outbox.reply(request_id)
 
+    def set_own(self, name: str, value: str) -> bool:
+        """Store an attribute that the guardian itself wants, and return whether that is a change."""
+        is_new = self._desired.get(name) != value
+        self._desired[name] = value
+        return is_new
+
     @property
     def names(self) -> list[str]:
         """The names of all node attributes that may be set, now or after the daemon's death."""

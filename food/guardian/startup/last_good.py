@@ -11,8 +11,8 @@ the food-state node attribute says after `pcs resource update` also applies afte
 - **All other parameters** are refused.
 
 Three parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
-traffic is encrypted. `key_file` has no default here, because outsiders may know a secret other than the chosen one. The
-file has its path only. An invalid `witness` never counts as unset, because the pair would then drop its witness.
+traffic is encrypted. `key_file` has no default here, because outsiders may know a secret other than the chosen one. In
+its place, the secret in use stays. An invalid `witness` never counts as unset, because the pair would drop its witness.
 """
 
 import json
@@ -20,12 +20,13 @@ import os
 from collections.abc import Callable, Mapping
 
 from food.guardian.child_task import ChildTask
-from food.guardian.startup.preflight import Secret, read_secret
+from food.guardian.startup.preflight import read_secret
 from food.shared.files.durable import replace_file
 from food.shared.parameter_files import (
     PERSISTED_CONFIG,
     PERSISTED_PARAMETERS,
     LastGoodValues,
+    in_use_path,
     read_config_file,
     valid_values,
 )
@@ -40,6 +41,7 @@ from food.shared.parameters import (
     resolve_parameters,
 )
 from food.shared.security.encryption_keys import INSECURE
+from food.shared.security.secret_in_use import Secret, read_copy
 
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500
@@ -50,9 +52,12 @@ WRITTEN = "written"
 class EffectiveParameters:
     """The parameter values in effect, the cluster's secret, and a message for each value that was replaced."""
 
-    def __init__(self, parameters: dict[str, Value], secret: Secret | None, warnings: list[str]) -> None:
+    def __init__(
+        self, parameters: dict[str, Value], secret: Secret | None, copy: Secret | None, warnings: list[str]
+    ) -> None:
         self.parameters = parameters
-        self.secret = secret
+        self.secret = secret  # the one that the parameters name
+        self.secret_in_use = secret and (copy or secret)  # another, until all members can switch (secret_change.py)
         self.warnings = warnings
 
 
@@ -111,19 +116,24 @@ class LastGoodParameters(LastGoodValues):
             return self.substitute(parameter)
 
         parameters = resolve_with_config(given, self._config, on_invalid)
+        copy = read_copy(in_use_path("secret", parameters))
         try:
             secret = read_secret(parameters)
         except ValueError as error:  # try the last good key file
             errors["key_file"] = error
             parameters["key_file"] = self._last_good_values.get("key_file", parameters["key_file"])
             try:
-                secret = read_secret(parameters)
+                secret = copy or read_secret(parameters)
             except ValueError:
                 raise error from None
         if gateway_errors := [errors.pop(name) for name in [*errors] if name in GATEWAY]:
             parameters[GATEWAY_ERROR] = shortened(gateway_errors[0])
-        warnings = [f"{shortened(error)}; using {format_setting(name, parameters)}" for name, error in errors.items()]
-        return EffectiveParameters(parameters, secret, warnings)
+        settings = {name: format_setting(name, parameters) for name in errors}
+        if "key_file" in errors and secret and copy:  # the last good file may have another secret by now
+            secret = copy
+            settings["key_file"] = f"the secret that was read from {copy[1]}"
+        warnings = [f"{shortened(error)}; using {settings[name]}" for name, error in errors.items()]
+        return EffectiveParameters(parameters, secret, copy, warnings)
 
     def persist(self, parameters: Mapping[str, Value], now: float) -> None:
         """Save the reloadable parameters and the configuration file's content as the fallback for invalid values.

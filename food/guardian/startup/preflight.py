@@ -14,6 +14,7 @@ from food.guardian.processes import Owner
 from food.shared import parameters
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
 from food.shared.security import encryption_keys
+from food.shared.security.secret_in_use import Secret
 
 EXIT_OK = 0
 EXIT_GENERIC = 1
@@ -27,7 +28,6 @@ PACKAGE_HINT = "python3-zmq, python3-msgpack and python3-sortedcontainers on Deb
 
 FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # name prefixes that identify a directory as food's
 
-Secret = tuple[bytes, str]  # the cluster's secret, and the file that it was read from
 # An ext4 file system that became read-only after an error may return either EIO or EROFS.
 REMEDIES: dict[int | None, str] = {
     errno.ENOSPC: "free up space there",

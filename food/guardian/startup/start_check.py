@@ -7,6 +7,7 @@ not stop a node that has a store from starting, so only this check reports it.
 The check also reads the status file of scheduled backups, because it runs in a child process that may block on a disk.
 """
 
+import contextlib
 import json
 import time
 from collections.abc import Mapping
@@ -29,6 +30,7 @@ class StartCheck:
         self._check_at = 0.0
         self._started_at = time.monotonic()
         self.backup_made_s: int | None = None  # the Unix time of this node's last scheduled backup
+        self.has_other_secret = False  # the parameters name another secret or file than at the last reload
         self._is_outdated = False  # the running check uses parameters that have changed since
 
     def begin_if_due(
@@ -36,13 +38,22 @@ class StartCheck:
     ) -> None:
         """Fork the periodic check of whether a restart of food would fail or use different settings, if it is due.
 
-        `given` holds the parameters that a start would get now. `running` and `keys` are the parameters and encryption
-        keys in use. The check also looks for a failed scheduled backup.
+        `given` holds the parameters that a start would get now. `running` has those in use, and `keys` are of the
+        secret that they named when they were last read. The check also looks for a failed scheduled backup.
         """
         if now >= self._check_at and not self._task.is_running:
             self._check_at, self._is_outdated = now + EVERY_S, False
-            uptime_s = now - self._started_at
-            self._task.start(lambda: _pack_with_backup(self._conditions(given, running, keys), running, uptime_s))
+            self._task.start(lambda: self._check(given, running, keys, now))
+
+    def _check(
+        self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
+    ) -> str:
+        """Return the conditions, the time of the last scheduled backup, and `has_other_secret`, as JSON."""
+        has_other_secret = False
+        with contextlib.suppress(ValueError):  # the conditions report it
+            has_other_secret = keys_packet(self._last_good.resolve(given).secret, str(running["id"])) != keys
+        conditions, made_s = _with_backup(self._conditions(given, running), running, now - self._started_at)
+        return json.dumps([[(str(one.code), one.text) for one in conditions], made_s, has_other_secret])
 
     def expedite(self) -> None:
         """Make the check of whether food could restart due now, because the parameters have changed.
@@ -59,15 +70,13 @@ class StartCheck:
         result = self._task.on_child_exit(pid)
         if not result or self._is_outdated:
             return None
-        conditions, self.backup_made_s = json.loads(result)
+        conditions, self.backup_made_s, self.has_other_secret = json.loads(result)
         return [Condition.parse(*pair) for pair in conditions]
 
-    def _conditions(
-        self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
-    ) -> list[Condition]:
+    def _conditions(self, given: Mapping[str, object], running: Mapping[str, Value]) -> list[Condition]:
         """Return what would fail or differ if food restarted with `given`, compared with what is running.
 
-        `running` and `keys` are the parameters and encryption keys in use. This reads the files that a start would.
+        `running` has the parameters in use. This reads the files that a start would.
         """
         try:
             effective = self._last_good.load_and_resolve(given)
@@ -82,10 +91,6 @@ class StartCheck:
         if gateway_error and gateway_error != running.get(GATEWAY_ERROR):  # the configuration file has changed
             effective.warnings.append(f"{gateway_error}; the etcd gateway keeps its last good parameters")
         conditions = [Code.SETTING_REPLACED(detail=text) for text in effective.warnings]
-        new_keys = keys_packet(effective.secret, str(running["id"]))
-        # "source" is the secret's file, and "name" identifies its content.
-        if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
-            conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
         changed = [name for name in CONFIG_PARAMETERS if effective.parameters[name] != running[name]]
         changed = [name for name in changed if not gateway_error or name not in GATEWAY]
@@ -93,11 +98,13 @@ class StartCheck:
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=settings)] if changed else conditions
 
 
-def _pack_with_backup(conditions: list[Condition], running: Mapping[str, Value], uptime_s: float) -> str:
-    """Return the check's result: `conditions`, any warning about scheduled backups, and the time of the last one."""
+def _with_backup(
+    conditions: list[Condition], running: Mapping[str, Value], uptime_s: float
+) -> tuple[list[Condition], int | None]:
+    """Return `conditions` with any warning about scheduled backups, and the time of the last one."""
     clone = str(running["id"])
     is_found_by_timer = running["run_dir"] == f"/run/food/{clone}"
     warning, made_s = judge_backups(clone, time.time() - uptime_s if is_found_by_timer else None)
     if warning:
         conditions = [*conditions, Code.BACKUP_FAILED(detail=warning)]
-    return json.dumps([[(str(condition.code), condition.text) for condition in conditions], made_s])
+    return conditions, made_s

@@ -38,6 +38,10 @@ def wait_for(node: RealNode, code: Code, *words: str) -> None:
     eventually(f"{code} with {words}", lambda: all(word in state(node) for word in words) and is_shown())
 
 
+def copy_of_secret(node: RealNode) -> Path:
+    return Path(f"{node.data_dir}.secret-in-use")
+
+
 def lose_power(node: RealNode) -> None:
     node.close()
     (node.cli.directory / "attribute.food-state").unlink()
@@ -65,9 +69,10 @@ def test_food_state_after_an_update_matches_the_state_after_the_next_start(node:
     )
     used = {name.removeprefix("OCF_RESKEY_"): value for name, value in good.items()} | {"plaintext": "no"}
     expected = [(wrong[f"OCF_RESKEY_{name}"], f"{name}={value}") for name, value in used.items()]
+    expected[0] = "/nowhere/key", f"the secret that was read from {secret}"
     node.up(**good)
     kept = Path(f"{node.data_dir}.parameters")
-    eventually("the good values are on the disk", kept.exists)
+    eventually("the good values are on the disk", lambda: kept.exists() and copy_of_secret(node).exists())
     assert (kept.stat().st_uid, kept.stat().st_mode & 0o777) == (os.geteuid(), 0o600)
     assert node("reload-agent", **wrong) == 0
     for words in expected:
@@ -131,15 +136,20 @@ def test_a_configuration_file_that_breaks_is_noticed_and_the_next_start_survives
 
 def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) -> None:
     node.up()
+    eventually("the copy", copy_of_secret(node).exists)
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
+    wait_for(node, Code.SETTING_REPLACED, node.environment["OCF_RESKEY_key_file"])
+    copy_of_secret(node).unlink()
     wait_for(node, Code.START_WOULD_FAIL, node.environment["OCF_RESKEY_key_file"])
 
 
 @only_long
 def test_food_warns_at_once_if_it_could_not_restart(node: RealNode) -> None:
-    """Its only key file is gone, so nothing can replace the wrong one."""
+    """Its only key file and the copy are gone, so nothing can replace the wrong one."""
     node.set_constants({"startup.start_check.EVERY_S": HOUR_S})
     node.up()
+    eventually("the copy", copy_of_secret(node).exists)
+    copy_of_secret(node).unlink()
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
     wrong = parameters(key_file="/nowhere/key")
     assert node("reload-agent", **wrong) == 0

@@ -409,8 +409,12 @@ def test_the_loop_touches_no_disk_and_loads_no_program(node):
 # --- Keys ---
 
 
-def test_a_reload_reads_the_key_file_again(node):
+def test_a_new_secret_is_shown_and_saved_before_it_is_used(node):
+    node.set_constants({"startup.start_check.EVERY_S": 0.1})
+    copy = Path(f"{node.options['data_dir']}.secret-in-use")
     node.up()
+    eventually("the copy", copy.exists)
+    old = node.hello()["keys"]
     other = write_secret(node.directory / "other", bytes(range(100, 164)))
 
     def keys_sent_after(**settings):
@@ -420,12 +424,18 @@ def test_a_reload_reads_the_key_file_again(node):
         return node.heard("keys")[keys:]
 
     assert not keys_sent_after(key_file=str(node.secret)), "the keys are the same, so no connection has to be cut"
-    assert keys_sent_after(key_file=str(other)) == [derive(bytes(range(100, 164)), "food", str(other)).packet()]
-    write_secret(other, bytes(range(64)))
-    assert keys_sent_after(key_file=str(other))[0]["name"] == derive(bytes(range(64)), "food", "").name
+    assert not keys_sent_after(key_file=str(other))
+    eventually("the warning", lambda: "waits for n2" in node.complaints().get(Code.SECRET_PENDING, ""))
+    write_secret(other, bytes(range(1, 65)))
+    new = derive(bytes(range(1, 65)), "food", str(other)).packet()
+    eventually("its name", lambda: node.cli.attribute("#food-next-keys").startswith(f"{old['name']} {new['name']} 1 "))
+    node.cli.force_secret(new["name"])
+    eventually("the switch", lambda: node.heard("keys") == [new])
+    assert copy.read_bytes().endswith(bytes(range(1, 65)))
     assert not keys_sent_after(key_file=f"{other}.gone"), "it cannot be read: the keys in use stay"
-    eventually("the warning", lambda: node.complaints().get(Code.SETTING_REPLACED, "").endswith(f"key_file={other}"))
+    eventually("the warning", lambda: node.complaints().get(Code.SETTING_REPLACED, "").endswith(f"from {other}"))
     assert keys_sent_after(plaintext=INSECURE) == [None]
+    eventually("no copy", lambda: not copy.exists())
 
 
 # How each key file is made in place of the good one, and what its refusal names.

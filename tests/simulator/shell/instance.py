@@ -73,6 +73,7 @@ class Instance(Guardian):
         self.files = Files()
         self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = self.signals = NOTHING
         self.reloader = self.logger = self.activity_watch = self.drill_watch = self.fencing_watch = NOTHING
+        self.advance_secret_change = self.secret_change = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list

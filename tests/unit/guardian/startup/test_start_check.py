@@ -42,16 +42,15 @@ def test_typo_that_would_create_a_new_store_is_reported(tmp_path: Path) -> None:
     assert complaints(tmp_path, secret, typo) == [Code.CONFIGURATION_CHANGED(settings="port=10002, data_dir=/srv/fod")]
 
 
-def test_a_changed_secret_is_named(tmp_path: Path) -> None:
-    """A node that restarts would have other keys than the others."""
+def test_a_changed_secret_is_noticed(tmp_path: Path) -> None:
     given = {"id": "food", "data_dir": str(tmp_path / "data"), "key_file": str(write_secret(tmp_path / "secret"))}
     last_good = LastGoodParameters(given)
     effective = last_good.load_and_resolve(given)
     keys = keys_packet(effective.secret, "food")
     check = StartCheck(last_good)
-    for secret, complaints in ((bytes(range(64)), 0), (bytes(range(100, 164)), 1)):
+    for secret, is_other in ((bytes(range(64)), False), (bytes(range(100, 164)), True)):
         write_secret(tmp_path / "secret", secret)
         check.expedite()
         check.begin_if_due(given, effective.parameters, keys, 1.0)
         found = check.on_child_exit(os.waitpid(check._task._pid, 0)[0])
-        assert [one.code for one in found] == complaints * [Code.SECRET_CHANGED]
+        assert found == [] and check.has_other_secret == is_other
