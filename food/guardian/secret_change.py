@@ -1,4 +1,4 @@
-"""Switch to a new secret only once every member can (protocol.md, S1 to S3).
+"""Switch to a new secret only once every member can (protocol.md, X1 to X3).
 
 Invariant: unless an operator forces it, a node leaves its secret only for one that all members have, or that another
 member already uses. It saves that decision before it acts on it.

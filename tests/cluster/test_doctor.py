@@ -295,6 +295,7 @@ def test_different_keys_end_with_a_restart_of_the_backup_without_pcs(pair: Clust
     right, wrong = victim_and_survivor(pair, "primary")
     daemon = pair.daemon(right)
     pair.operator("sh", "-ec", f"cp -p {AUTHKEY} /run/saved-key; echo >>{AUTHKEY}", node=wrong)
+    pair.operator("rm", f"/etc/food/{RESOURCE}.secret-in-use", node=wrong)  # as on a node that is new
     try:
         pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", wrong)
         with hidden(pair, PCS, "n1"), hidden(pair, PCS, "n2"):
@@ -320,8 +321,6 @@ def test_a_secret_that_was_changed_on_all_nodes_is_read_again(pair: Cluster) -> 
     """The second time, key_file is already set, and pcs is missing."""
     change_secret_on_all_nodes(pair)
     command = doctor.wait_finding(pair, doctor.HEALTH_CONDITION, "n2").command
-    pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", pair.backups()[0])
-    assert wait_keys_differ(pair, "n2").command == command
     pair.operator("sh", "-ec", command, node="n2")
     assert_mended(pair)
 

@@ -1,4 +1,4 @@
-"""Root's copy of the secret that a node uses, which outlasts a change of the secret's file (protocol.md, S2).
+"""Root's copy of the secret that a node uses, which outlasts a change of the secret's file (protocol.md, X2).
 
 The copy holds the path of the file that it was made from, a zero byte, and the secret.
 """

@@ -1,4 +1,4 @@
-"""A change of the secret that is interrupted anywhere leaves the nodes with one secret (protocol.md, S1 to S3).
+"""A change of the secret that is interrupted anywhere leaves the nodes with one secret (protocol.md, X1 to X3).
 
 The nodes run the guardian's code on real files. Only the CIB, the clock and the child processes are simulated.
 """

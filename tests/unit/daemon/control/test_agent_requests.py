@@ -508,6 +508,14 @@ def test_a_changed_secret_has_an_attribute_while_it_lasts(primary: Node) -> None
         assert primary.orders("attributes")[-1]["food-secret"] == value
 
 
+def test_a_new_secret_names_how_many_users_it_concerns(primary: Node) -> None:
+    pending = Code.SECRET_PENDING(name="01020304", file="/key", nodes="n2")
+    primary.health.guardian_conditions = [pending]
+    assert pending in primary.health.conditions(0)
+    primary.replica.local.state.access.by_key = {b"a": "billing", b"b": "billing", b"c": "shop"}
+    assert pending.followed_by(Code.SECRET_ENDS_KEYS(users="2 users")) in primary.health.conditions(0)
+
+
 def test_the_guardian_is_told_every_role(primary: Node) -> None:
     primary.request("demote")
     primary.turn(3)

@@ -190,7 +190,7 @@ def test_node_with_a_store_starts_despite_ignored_unit_options_and_reports_them(
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "food.db").touch()
     guardian = Guardian(external, foreground=True)
-    other, told = map(str, guardian.start_check._conditions(external, guardian.parameters, None))
+    other, told = map(str, guardian.start_check._conditions(external, guardian.parameters))
     assert "watchdog_ms" in other and "would not start" not in told
     with pytest.raises(InvalidParameter) as caught:
         validate(given(external="true"))
