@@ -21,7 +21,7 @@ from food.shared.security.witness_file import WitnessFile
 pytestmark = pytest.mark.cluster
 
 KEY_FILE = "/etc/food-key2"
-GUIDE = Path(ROOT, "deploy/handbook/guides/change-secret.md")
+GUIDE = Path(ROOT, "deploy/handbook/guides/security.md")
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def pair(ready_pair):
 
 
 def keys_of(pair):
-    return {status["self"]["keys"] for status in pair.statuses()}
+    return {status.get("self", {}).get("keys", "") for status in pair.statuses()}
 
 
 def write_secret(pair, node, secret):
