@@ -25,9 +25,9 @@ from food.shared.files.memory_file import open_memory_file
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.net.addresses import is_numeric_address
 from food.shared.net.ip_version import preferred_address
+from food.shared.secret_in_use import read_secret_in_use
 from food.shared.security.curve import client_keys
 from food.shared.security.encryption_keys import INSECURE, derive
-from food.shared.security.secret_in_use import read_secret_in_use
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PORT_DEFAULT = "9999"

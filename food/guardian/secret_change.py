@@ -16,8 +16,8 @@ from food.guardian.child_task import ChildTask
 from food.guardian.controllers.cib_version import CibReading
 from food.guardian.startup.preflight import keys_packet
 from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
+from food.shared.secret_in_use import read_copy, replace_copy
 from food.shared.security.encryption_keys import read_secret
-from food.shared.security.secret_in_use import read_copy, replace_copy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

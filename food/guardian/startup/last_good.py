@@ -40,8 +40,8 @@ from food.shared.parameters import (
     format_value,
     resolve_parameters,
 )
+from food.shared.secret_in_use import Secret, read_copy
 from food.shared.security.encryption_keys import INSECURE
-from food.shared.security.secret_in_use import Secret, read_copy
 
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500

@@ -13,8 +13,8 @@ from food.guardian.daemon_process import AUTHORITY_SEED
 from food.guardian.processes import Owner
 from food.shared import parameters
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
+from food.shared.secret_in_use import Secret
 from food.shared.security import encryption_keys
-from food.shared.security.secret_in_use import Secret
 
 EXIT_OK = 0
 EXIT_GENERIC = 1

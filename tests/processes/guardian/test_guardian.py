@@ -434,7 +434,7 @@ def test_a_new_secret_is_shown_and_saved_before_it_is_used(node):
     assert copy.read_bytes().endswith(bytes(range(1, 65)))
     assert not keys_sent_after(key_file=f"{other}.gone"), "it cannot be read: the keys in use stay"
     eventually("the warning", lambda: node.complaints().get(Code.SETTING_REPLACED, "").endswith(f"from {other}"))
-    assert keys_sent_after(plaintext=INSECURE) == [None]
+    assert keys_sent_after(key_file="", plaintext=INSECURE) == [None]
     eventually("no copy", lambda: not copy.exists())
 
 
