@@ -498,7 +498,7 @@ class Guardian:
         if self.reconciler.attributes.must_retry_persist(now):
             self.daemon_link.persist_attribute_names(now)
         is_gateway_starting = self.gateway.is_starting or self.gateway.is_outdated or self.reloader.is_pending
-        is_gateway_starting |= self.is_gateway_pending
+        is_gateway_starting = is_gateway_starting or self.is_gateway_pending
         self.daemon_link.send_health_changes(
             self.conditions(), self.gateway.cert_expiries, is_gateway_starting, self.gateway.has_inherited_port
         )

@@ -63,6 +63,7 @@ class Runner(cli_runner.CliRunner):
 
 class Instance(Guardian):
     is_frozen = False  # the guardian, and not its daemon
+    is_gateway_pending = False
 
     def __init__(self, sim, name):
         self.sim, self.node = sim, sim.scripted.node(name)
@@ -75,7 +76,8 @@ class Instance(Guardian):
         self.reloader = self.logger = self.activity_watch = self.drill_watch = self.fencing_watch = NOTHING
         self.advance_secret_change = self.secret_change = NOTHING
         self.arguments = self.parameters = None
-        self.gateway_command = self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
+        self.reconcile_gateway = self.gateway_command = NOTHING
+        self.crash_reporter = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
         self.witness_watch = WitnessWatch("unused", "unused")
         self.witness_watch.configure(None, may_be_incomplete=False)
