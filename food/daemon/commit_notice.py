@@ -1,5 +1,9 @@
 """Tells the backup nodes soon about the last commit of a burst, because their watches wait for it.
 
+Rule W10. A backup node learns of a commit from the primary's next message. If a peer's poll reply says that it has had
+a watch request within a minute, the primary sends a heartbeat 2 ms after the last commit of a burst. Otherwise, that
+peer's watchers would wait up to 100 ms for the regular heartbeat, as its first watcher still may until the next poll.
+
 Every message of the primary carries the commit index. So a writer without pauses needs no notice. For any other writer,
 a notice doubles the number of messages, so none is sent unless a peer reports that its clients use watches.
 """

@@ -1,11 +1,16 @@
-"""Decides when each call may begin, so that a burst delays or refuses calls, but never stalls the gateway (rule G5).
+"""Decides when each call may begin, so that a burst delays or refuses calls, but never stalls the gateway.
+
+Rule G5. One iteration of the gateway's loop starts work for about 50 ms. Each call has a weight, and the total weight
+of each method's running calls is bounded. Further calls wait without being decoded, and take turns by method, size and
+connection. Otherwise, a burst would delay the gateway's heartbeat until the guardian kills it. A call that is refused
+or canceled while it waits never begins.
 
 Two things are bounded across all connections. One iteration of the event loop works for about SLICE_S, so the
 guardian's heartbeat, watches and timeouts stay on time. And the running calls of each lane have a limited weight, which
 bounds their memory and their backlog at the daemon. A lane holds the small or the large requests of one method.
 
 Work that must wait is served round robin, first by lane and then by connection. So a burst delays only calls of its own
-kind much. A call that is canceled or refused while it waits was not executed.
+kind much.
 
 Lease renewals have a scheduler, and so a time slice, of their own. A lease would otherwise expire while its renewal
 waits behind other work, such as the watches that catch up after a failover.

@@ -1,6 +1,11 @@
 """The end of a gateway: SIGTERM makes it drain and exit, and with SIGUSR1 from its guardian it lingers first.
 
-Until the gateway listens, either signal ends it at once. protocol.md has the rules, G1 to G4.
+Until the gateway listens, either signal ends it at once. G1, G3 and G4 apply too.
+
+Rule G2. A gateway lingers for at most 60 s, because no guardian watches it, and it keeps its old access settings. That
+time begins anew for as long as the next daemon loads its store, because the next gateway needs the keys from that
+daemon. A lingering gateway imports no module, and holds only one file: a lock in the run directory, through which the
+next stop finds and ends it. It also ends if a guardian starts whose gateway would not take over its ports.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Choose the gateway's parameters, which are kept or replaced as one set (protocol.md, G9).
+"""Choose the gateway's parameters, which are kept or replaced as one set.
 
-Invariant: the gateway runs with a set that the operator has configured as a whole, or not at all. Replacing a single
-invalid value would fail open: without its mistyped `etcd_crl`, a set admits revoked clients.
+Rule G9. A gateway runs with a whole set of parameters that the operator has configured, or not at all, because a
+substitute for one value could admit more clients. A new set replaces the present one only if its files load and its
+ports are free. The saved set is deleted before that, and the new one is saved once a gateway has listened with it. So a
+start falls back only to the last set in effect. A parameter that the agent omits keeps its value.
 
-A new set replaces the present one only if it passes a trial in a child process. A file beside data_dir holds the last
-set that a gateway has listened with, for a start that finds the configured one unusable.
+For example, without its mistyped `etcd_crl`, a set would admit revoked clients. A new set has its trial in a child
+process, and the saved set is in a file beside data_dir.
 """
 
 import errno

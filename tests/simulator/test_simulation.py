@@ -16,6 +16,7 @@ from unittest.mock import patch
 import pytest
 from support.long import SEED, size
 from support.marks import only_long, plain_cases
+from support.protocol_rules import stated_rules
 
 from simulator import invariants
 from simulator.counting import Counting
@@ -112,9 +113,8 @@ def test_trace_explains_a_violation() -> None:
 def test_every_rule_is_checked_and_its_source_exists() -> None:
     source = Path(invariants.__file__).read_text()
     assert [name for name in RULES if f"rules.{name}" not in source] == []
-    protocol = (Path(__file__).parents[2] / "deploy/handbook/internals/protocol.md").read_text()
     cited = {number for rule in RULES.values() for number in re.findall(r"\b[A-Z]\d\b", rule.source)}
-    assert len(cited) >= 25 and [number for number in sorted(cited) if f"\n**{number}.** " not in protocol] == []
+    assert len(cited) >= 25 and cited <= {number for number, _ in stated_rules()}
 
 
 @only_long

@@ -1,15 +1,29 @@
 """Quota admission control: the primary decides whether a write fits before it appends the write.
 
-Applying an entry never checks the quota, so every log replays and every store opens under any quota.
-
 Invariants:
 - Once the log is applied, the state's size is at most `_size_bound`, whichever branch each transaction takes.
 - No write raises `_size_bound` above the quota, except into the reserve.
-- A refused write is not in the log and has not used its sequence number. A write that may be in the log is never
-  refused.
 
 The reserve lets an application fail over on a full store, which takes a lease, a leader key, and a few more bytes in
 existing keys. Leases with few keys may use the whole reserve. Other small writes may be a flood, so they get half.
+
+Rule Q1. The primary decides whether a write fits the quota before it appends the write to the log. Applying an entry
+never checks the quota. Otherwise, nodes with different amounts of memory would reach different states, and a store
+above its quota could not replay its log.
+
+Rule Q2. An entry that is not yet applied counts against the quota with the largest size that it could add. The space
+that it frees counts only once it is applied. A transaction may use the space that its own deletions free, provided that
+no other transaction relies on that space. If a write fails to fit only because of unapplied entries, the reply is
+`busy`. Without this rule, pipelined writes could take the store far beyond its quota. See also
+food/core/state/growth.py.
+
+Rule Q3. A write that is refused for lack of space is not appended, and does not use up its sequence number in the
+session. A write is never refused for lack of space if its sequence number was already applied or is in the log, or if
+its session no longer exists. Otherwise, a client that retries could not learn the outcome of a write that was executed.
+
+Rule Q4. A full store keeps a reserve for small writes, such as those of an application's failover. The reserve starts
+at the quota, or at the store's size when this primary took over if that is larger. Otherwise, applications could not
+fail over on a store whose quota was lowered.
 """
 
 from __future__ import annotations

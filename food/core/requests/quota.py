@@ -1,8 +1,10 @@
 """Determine the effective quota and whether the store is full. Every node computes it; the primary enforces it.
 
-The parameter quota_mib applies if it is set. Otherwise the member with the least memory decides, even while it is
-down, because it must be able to return. A member in low-memory mode lowers the quota further for as long as it
-reports that. Learners do not count.
+Rule Q5. Each node reports in every poll reply how much data its memory allows. Unless `quota_mib` is set, the quota is
+the smallest value among the voters and the nodes that are away. The values are saved on disk. Otherwise, the store
+could outgrow a member while that member is down.
+
+A member in low-memory mode lowers the quota further for as long as it reports that. Learners do not count.
 """
 
 from __future__ import annotations

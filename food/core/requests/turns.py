@@ -1,6 +1,12 @@
-"""Give each change of a lock or a queue to only one of the clients that wait for it (protocol.md, W9).
+"""Give each change of a lock or a queue to only one of the clients that wait for it.
 
 Otherwise all of them would wake up and write, and all but one in vain.
+
+Rule W9. The waiters for one of food's own locks or queues take turns, so a handover costs a few log entries however
+many wait. A node gives each change to only one of them, whose write is the next change. That one is drawn by lot,
+because a fixed order could starve a waiter. If no change follows within 250 ms and four syncs, twice as many waiters
+get the last change, and so on. So a waiter may miss changes, but never the last one, and a dead waiter delays the
+others only briefly. Turns decide nothing: a lock or a job is still taken by a transaction on its key.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decide whether a node is in touch with a working primary, so that it may serve watches (protocol.md, W4).
+"""Decide whether a node is in touch with a working primary, so that it may serve watches.
+
+Rule W4. A node ends its watches if it hears no primary or no majority, lags far behind, or has diverged. Otherwise, a
+client would wait forever at a node that is cut off.
 
 A client takes a watch without events to mean that nothing has changed. So a node must stop serving watches at about the
 time at which other nodes could take writes without it.

@@ -19,15 +19,37 @@ for keys are refused with the reason `importing`.
 
 Invariants:
 - An import begins only in a store without keys and leases. While it runs, nothing else changes or reads them.
-- The store never holds more than was announced, and an import ends only once it holds exactly that.
+- The store never holds more than was announced.
 - The end raises the revision above every row's and every earlier one. No read or watch can start before it.
-- The users are loaded atomically with the end, so keys are never unprotected and the importer is never locked out.
 - Once an abort has begun, the import can only be aborted further. That leaves the revision and the users unchanged.
 
 An import's progress is a record in the replicated state, so it survives restarts, failovers and snapshots.
 replacement.py uses the same record, and the same refusal of other requests, to import into a store that has keys.
 The record has eight fields. From the first replacement on, it has a ninth, with the state of the running or last
 replacement. While an import runs that a new cluster has awaited, the ninth field is True.
+
+Rule I1. An import in progress is recorded in the replicated state. Until it ends, reads of keys are refused, and other
+writes are refused when they are applied. Otherwise, after a failover, clients would take a partial store for the whole.
+Writes are not refused before they enter the log, because a retried write must be able to learn that it was executed.
+See also food/core/raft/replica_state.py and food/core/state/machine.py.
+
+Rule I2. An import announces its numbers of keys, leases and bytes, and can finish only with exactly these. Otherwise, a
+lost chunk would go unnoticed. The announced data must fit the quota, or an import that can never finish would block the
+store. See also food/core/roles/primary.py.
+
+Rule I3. No lease expires during an import, and its time begins again afterward (K2). Its holder may be unable to renew
+it during that time, and would lose it. See also food/core/roles/primary.py.
+
+Rule I4. The end of an import raises the revision. From then on, every member reports all older revisions as compacted.
+An import can move a key back to an older revision, and the gateway would otherwise take that key for unchanged. See
+also food/core/requests/watches.py.
+
+Rule I5. Imported users take effect in the same command that ends the import. Otherwise, either the keys would be
+unprotected for a moment, or the importing client would be locked out.
+
+Rule I6. The store drops all its segments (the blocks in which it saves keys on disk) when an import begins, and when
+one is aborted. An import reuses old revisions, so the *sweep*, which collects the garbage in segments, could otherwise
+mistake an earlier row with the same revision for the current one. See also food/daemon/storage/store.py.
 """
 
 from __future__ import annotations

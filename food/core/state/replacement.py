@@ -28,17 +28,42 @@ belongs to a superseded attempt, is refused with the reason `other_import`.
   `offset` the number of rows that come before this list. Before log version 10, a row is only [key, value]. Such keys
   all get one revision and version 1.
 
-Invariants (protocol.md, R1 to R8):
-- No key is deleted before a client has confirmed a saved copy of exactly the current keys. No write is accepted from
-  before that copy until the end.
-- From the first deletion on, the only way to serve keys again is to load one file completely.
-- Only the newest attempt can proceed, and it first deletes whatever an earlier one has loaded. So files never mix.
-- Leases, their keys and the users do not change. A key of the file that a lease holds is skipped.
-- Each attempt gives its keys revisions above all earlier ones, and the end raises the store's revision above those.
-- The keys keep their creation revisions and versions, and the order of their modification revisions. A client sends
-  that order as ranks. Adding an offset instead would put the store far ahead of the clock, from which the next restore
-  derives its revision, so fencing tokens could recur.
-- The old keys are deleted before the first new one is added, so memory never holds both.
+Rules I2 to I4 in imports.py apply to a replacement too.
+
+Rule R1. Writes are refused from before the keys are saved until the end. No key is deleted until the client has
+confirmed a file with the store's revision, number of keys and size. Otherwise, an acknowledged write could be in
+neither the store nor the file.
+
+Rule R2. The client confirms the saved file only after it has synced the file and its directory, and read it back. It
+never overwrites one. Otherwise, a power loss could take the only copy. See also food/foodctl/backups/replace_saved.py.
+
+Rule R3. From that confirmation on, reads of keys are refused, and the replacement can end only with a complete file.
+Giving up then means loading the saved file. Otherwise, clients would take a partial store for the whole.
+
+Rule R4. Each run of the client is an *attempt*. A new attempt supersedes all earlier ones, and deletes what they have
+loaded. To begin one, the client must name the last attempt that it has seen, and say whether that was still running.
+Otherwise, two files could mix, or a client that meant to finish a replacement could begin another.
+
+Rule R5. Leases and their keys stay, even if the file has the same key, and renewals are served throughout. The file's
+leases and their keys are not loaded. Otherwise, a lock could get a second holder.
+
+Rule R6. Each attempt gives its keys modification revisions above all earlier ones. Otherwise, a compare-and-set could
+take a restored key for unchanged, and the sweep of I6 could mistake an earlier attempt's row for the current one. Those
+revisions have the same order as in the file, and the keys keep their creation revisions and versions. Otherwise, a
+client that pages by revision would miss keys, and an outdated comparison of a version could succeed.
+
+Rule R7. The new keys must fit the quota beside the leases and their keys, both at the beginning and before the first
+deletion. The history is discarded before that deletion. Otherwise, the store could be left unable to finish, or hold
+both sets of keys in memory. See also food/core/requests/admission.py.
+
+Rule R8. The state records whether a client has reported the end of the replacement to its operator. Until one has, a
+new run with the same keys restores nothing, and only reports that end. It fails if the store's keys without a lease
+have come to differ from the file's. Otherwise, repeating a command that was killed at the very end would discard the
+writes since, or succeed without restoring. See also food/foodctl/backups/replace.py.
+
+A client sends the order of R6 as ranks. Adding an offset instead would put the store far ahead of the clock, from which
+the next restore derives its revision, so fencing tokens could recur. The end raises the store's revision above those of
+the keys. The old keys are deleted before the first new one is added, and the users do not change.
 
 The texts of refusals are replicated, and must not be reworded.
 """

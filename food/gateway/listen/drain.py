@@ -1,4 +1,9 @@
-"""Finish the accepted calls of a gateway that no longer listens, within a bounded time (rules G3 and G4)."""
+"""Finish the accepted calls of a gateway that no longer listens, within a bounded time (see also G3).
+
+Rule G4. A gateway that is stopped *drains* for at most 2 s. It sends GOAWAY or `Connection: close`, and answers the
+calls and lease renewals that it has accepted. Calls that would never end get the error `server stopped`. If there is no
+primary, the gateway soon gives up, because Pacemaker's promote may be waiting for this stop.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,13 @@
 """Keep the ports open while a gateway is replaced: it lingers, and passes its listening sockets to the next one.
 
-Rules G1 to G3 in protocol.md apply. The two gateways may be of different versions, and share these files in the run
-directory:
+Rule G3. A lingering gateway passes its listening sockets only to the gateway of the node's current guardian. That new
+gateway asks for them once its own daemon has caught up, or after 20 s. The old gateway then sends its clients to the
+new one, a few at a time over at most 10 s, and finishes its calls. See also food/guardian/gateway_process.py.
+
+A guardian that changes its gateway's command line also lets the former gateway linger. It keeps only one such gateway
+at a time, and ends it when food stops.
+
+The two gateways may be of different versions, and share these files in the run directory:
 
 gateway.lock    held by a lingering gateway, with its PID, so that the agent's next stop can end it
 gateway.parent  the PID of the last guardian that was to start a gateway which can take the sockets

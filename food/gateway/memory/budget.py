@@ -3,6 +3,13 @@
 A call is charged for the data that it holds until its response has been sent. It is small as long as the sum of its
 charges is. If the budget is exhausted, the call is refused, because a waiting call would keep holding its request. A
 range must be returned whole, so one call at a time may exceed the budget, as far as the node actually has the memory.
+
+Rule G7. The time and memory of a call grow with what it must do, and the budgets count both. So no cost is the product
+of two sizes that a client chooses, such as a transaction's puts and the keys of its range. A call's small charges are
+added up, and its response counts until it has been sent. Of a request, the gateway keeps and passes on only what can
+have an effect: it cuts a range's bounds just beyond the longest possible key. A write cannot be refused once it has
+run, so one that returns data is refused beforehand if unread results fill the memory. See also
+food/gateway/services/kv.py.
 """
 
 from __future__ import annotations

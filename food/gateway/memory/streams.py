@@ -1,8 +1,16 @@
-"""The memory of streaming calls: watches, lease renewals, Observe, ranges and snapshots (protocol.md, G6).
+"""The memory of streaming calls: watches, lease renewals, Observe, ranges and snapshots.
 
-**What one client sends, or fails to read, makes that client slow or ends its own streams. It never ends a process, or
-another client's stream.** So whatever a stream holds is charged to a pool. If a pool is full, a new stream or watch is
-refused, and a running one waits. Only a stream whose own client has stopped reading is ended to make room.
+Rule G6. What one client sends, or fails to read, makes that client slow or ends its own streams. It never ends a
+process, or another client's stream. So each streamed response waits for a time slice (G5), and a large one is written
+in pieces as its client reads. Whatever a stream holds is charged to a bounded pool of memory, and an event that many
+watches share counts once. While a pool is short, streams with a backlog get no more events, and catch up from the
+history later. A stream that is then not read for 5 s is ended. No queued event is dropped from a stream that continues,
+because its client would not notice the gap. A watch that has missed little does not wait for the memory of such
+streams. The pool for open streams does not grow beyond 512 MiB, because they may all end in one iteration. See also
+food/gateway/transport/streamed_responses.py.
+
+If a pool is full, a new stream or watch is refused, and a running one waits. Only a stream whose own client has stopped
+reading is ended to make room.
 
 Each use has its own pool, because a stream that holds memory for one use may have to wait for another.
 """
