@@ -2,6 +2,8 @@
 
 Each line is a name and a value. food's own clients need `server-public` and `client-secret`. The other lines are for
 clients in other languages: their ZeroMQ libraries also want the client's public key, and many want keys as Z85 text.
+
+Stored format: the client key file.
 """
 
 from __future__ import annotations

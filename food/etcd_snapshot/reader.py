@@ -2,6 +2,8 @@
 
 The file has every change since etcd's last compaction, oldest first. `read` goes through them once, and remembers where
 each key's last value is. Values stay in the file. This module knows none of food's limits.
+
+The store's revision is the largest of 1, the last change's revision, and the two compaction revisions.
 """
 
 from __future__ import annotations

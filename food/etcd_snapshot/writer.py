@@ -3,6 +3,12 @@
 The restored etcd is one empty revision ahead, and compacted up to there. A watcher that has seen every change can
 resume, and any other gets "compacted". The snapshot holds no deleted keys, so without the extra revision, a watch that
 starts at the last one would silently miss its deletions.
+
+The extra revision is recorded in two ways: as both compaction revisions in `meta`, and as a deletion that has no key.
+So etcd's `snapshot status` counts a few more keys than there are.
+
+The file's header needs the number of pages, and changes must be ordered by revision. So food first collects all keys in
+a temporary file, and only then sends the snapshot's first byte. The snapshot has no members.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ start falls back only to the last set in effect. A parameter that the agent omit
 
 For example, without its mistyped `etcd_crl`, a set would admit revoked clients. A new set has its trial in a child
 process, and the saved set is in a file beside data_dir.
+
+Stored format: the last good parameters of the gateway, `DATA_DIR.gateway`.
 """
 
 import errno

@@ -4,6 +4,8 @@ Invariant: unless an operator forces it, a node leaves its secret only for one t
 member already uses. It saves that decision before it acts on it.
 
 The nodes agree through node attributes, because daemons with different secrets cannot talk to each other.
+
+Stored format: the transient node attributes `#food-next-keys`, and the operator's `#food-force-keys`.
 """
 
 from __future__ import annotations

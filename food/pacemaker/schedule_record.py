@@ -1,6 +1,8 @@
 """The cluster's record of a node's scheduled backups, which outlasts that node and the alarm on its disk.
 
 It is a cluster property, because Pacemaker deletes a node's attributes with the node.
+
+Stored format: the cluster property `food-backup-ID-NODE`, in the set `food-backup-records`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Root's copy of the secret that a node uses, which outlasts a change of the secret's file (protocol.md, X2).
 
 The copy holds the path of the file that it was made from, a zero byte, and the secret.
+
+Stored format: the copy of the secret in use, `/etc/food/ID.secret-in-use`: its file's path, a zero byte, and the
+secret.
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""The last addresses of the witness's host, which the guardian saves for an outage of DNS."""
+"""The last addresses of the witness's host, which the guardian saves for an outage of DNS.
+
+Stored format: the last addresses of the witness's host name, `DATA_DIR.witness-addresses`.
+"""
 
 from food.shared.net.addresses import is_numeric_address
 from food.shared.parameter_files import read_json

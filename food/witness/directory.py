@@ -1,4 +1,7 @@
-"""The layout of a witness's directory, and the keys that are derived from its secret."""
+"""The layout of a witness's directory, and the keys that are derived from its secret.
+
+Stored format: a witness's directory: `secret`, and a store in `data`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The file in the data directory that names damaged keys. Logs, statuses and exit reasons only count them."""
+"""The file in the data directory that names damaged keys. Logs, statuses and exit reasons only count them.
+
+Stored format: the names of damaged keys, `damaged-keys`, which food never parses.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The file is not part of the store, so it survives a quarantine, and nothing is lost if it is missing or damaged. Its
 times come from the wall clock. They decide only what operators are told.
+
+Stored format: the scrubber's progress and findings, `scrub.json`.
 """
 
 from __future__ import annotations

@@ -14,6 +14,8 @@ unless a release without these files has used the store since. Anything after th
 replay recreates it. Each file's header has the checksum of the whole previous file, so that a missing file is detected.
 
 A mark may be ahead of the database after a power loss. A watermark never is, because it describes only earlier saves.
+
+Stored format: the history of changes, `changes-*`, with the header `food changes 1`.
 """
 
 from __future__ import annotations

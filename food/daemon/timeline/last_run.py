@@ -2,6 +2,8 @@
 
 A file beside the store says whether the daemon is running or was stopped. A marker in the run directory, which a boot
 empties, tells a crash from the loss of the node. Both serve only the timeline, so errors are ignored.
+
+Stored format: how the last daemon ended, `last-run.json`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Guard the directory of scheduled backups against a missing mount and against overlapping runs."""
+"""Guard the directory of scheduled backups against a missing mount and against overlapping runs.
+
+Stored format: the mounts of backup directories, `/etc/food/ID.backup-mounts`.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,8 @@ Earlier releases wrote three other formats (stored-formats.md). In those, only a
 `created` and `version`. Any other key is read as created at its revision, which keeps the one order that the file has.
 
 Files are written and read in chunks, so they may have any size.
+
+Stored format: the backup file, with the header `food backup 4`.
 """
 
 from __future__ import annotations

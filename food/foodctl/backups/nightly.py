@@ -3,6 +3,8 @@
 Invariant: these backups take at most a tenth of their file system, and no more than they leave free for a store on it.
 Only those that a restore may depend on stay beyond that: the newest of each node and cluster, and the newest from
 before a loss of keys.
+
+Stored format: the directory of the nightly backups, `/var/backups/food-nightly`.
 """
 
 from __future__ import annotations

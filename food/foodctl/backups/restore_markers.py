@@ -1,8 +1,21 @@
 """End a restore that food 0.10.0 or older has left unfinished.
 
-Those releases wrote a backup's keys into a serving cluster, and marked that with leases without keys
-(stored-formats.md). Some also gave the shared key the role root meanwhile. The primary revokes that role if
-RESTORE_GRANT_LEASE records it. 0.2.0 and 0.3.0 had no such lease, so only the backup file tells of their grant.
+Those releases wrote a backup's keys into a serving cluster, and marked that with leases without keys. Some also gave
+the shared key the role root meanwhile. Each lease's ID is its name below, read as a big-endian number
+(food/shared/wire/restore_leases.py). Its TTL stores a hash, which covers the backup's header and whether the restore
+grants a role. foodctl thus recognizes the same file, and finishes the restore.
+
+    lease     written since  meaning
+    restore   0.3.0          a restore is unfinished
+    restore+  0.4.0          the restore temporarily grants the role root to the user `shared`
+
+0.2.0 derived the lease's ID from the backup's header instead. 0.2.0 and 0.3.0 had no lease for the grant, so only the
+backup file tells of it.
+
+While a store has one of these leases, it reports `restore_unfinished`, and no backup can be made. If it has `restore+`,
+the primary revokes the role (food/core/requests/restore_guard.py). Nobody can create `restore+` any more.
+
+Stored format: the leases of an unfinished restore.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The program runs as root and reads all keys, so nobody but root may be able to change it. Its output can hold
 credentials, and the errors raised here end up in an alarm that every user can read. They never quote that output.
+
+Stored format: the operator's program that uploads backups, `/etc/food/ID.backup-upload`.
 """
 
 from __future__ import annotations

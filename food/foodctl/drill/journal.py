@@ -2,6 +2,8 @@
 
 The journal's first line has a fixed length of one sector, and is overwritten in place with the drill's progress. So it
 is never torn, and needs no free space. The second line has the `Setting`. A third one says that the worker has ended.
+
+Stored format: the journal of the last drill, `/etc/food/drill`, and `/run/food-drill.lock`.
 """
 
 from __future__ import annotations

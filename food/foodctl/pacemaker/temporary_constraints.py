@@ -6,6 +6,8 @@ cluster-recheck-interval is 0. So no constraint here relies on its expiry to kee
 
 Each command has one ID for all its constraints. Pacemaker refuses a second constraint with that ID, so two runs of a
 command never act at the same time.
+
+Stored format: the temporary constraints `CLONE-switchover`, `CLONE-restart` and `CLONE-reinit`.
 """
 
 from __future__ import annotations

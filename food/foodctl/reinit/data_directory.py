@@ -1,4 +1,8 @@
-"""The changes that `foodctl reinit` makes in this node's data directory. Every method raises OSError on failure."""
+"""The changes that `foodctl reinit` makes in this node's data directory. Every method raises OSError on failure.
+
+Stored format: the mark of an interrupted `foodctl reinit`, `reinit-unfinished`.
+Stored format: the ID of a new store that is becoming a member, `reinit-joining`.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,8 @@ change of the configuration, it makes Pacemaker plan again. So this writes only 
 may be moving.
 
 This module does no I/O; base.py explains how controllers are driven.
+
+Stored format: the clone's meta attribute `clone-state=food-had-data`.
 """
 
 from collections.abc import Iterator

@@ -13,6 +13,8 @@ the food-state node attribute says after `pcs resource update` also applies afte
 Three parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
 traffic is encrypted. `key_file` has no default here, because outsiders may know a secret other than the chosen one. In
 its place, the secret in use stays. An invalid `witness` never counts as unset, because the pair would drop its witness.
+
+Stored format: the last good parameters, `DATA_DIR.parameters`.
 """
 
 import json

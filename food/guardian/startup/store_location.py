@@ -3,6 +3,8 @@
 If that happened on every node, food would mistake it for the cluster's first start: it would serve an empty or outdated
 store, and applications would write to it. So the guardian records the store's location in a file that does not depend
 on the store's disk, and refuses to start with another store.
+
+Stored format: the location of the store, `/etc/food/ID.place`.
 """
 
 import os

@@ -3,6 +3,8 @@
 Invariant: if another node has something in this list that applies here, this node has it too, or the doctor says so.
 Each guardian publishes its machine's inventory as a private node attribute, which causes no write to the CIB. The
 handbook's list is generated from this one.
+
+Stored format: the private node attribute `food-inventory`, and the operator's `food-does-without`.
 """
 
 from __future__ import annotations

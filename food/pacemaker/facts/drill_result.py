@@ -1,4 +1,8 @@
-"""The result of a node's last drill, and the permanent node attributes in which every node can read it."""
+"""The result of a node's last drill, and the permanent node attributes in which every node can read it.
+
+Stored format: the permanent node attributes `#food-drill` and `food-drill-started`. Up to 0.11.0, the former's record
+was in `food-drill`.
+"""
 
 from __future__ import annotations
 

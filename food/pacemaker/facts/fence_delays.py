@@ -1,4 +1,7 @@
-"""Determine how long Pacemaker waits before it fences a node, which decides a fence race of two nodes."""
+"""Determine how long Pacemaker waits before it fences a node, which decides a fence race of two nodes.
+
+Stored format: the permanent node attribute `food-fence-s`.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 The daemon keeps the token in its run directory while that parameter is set. A local client adds it to the requests that
 grant, renew or use a lease. The file's name has the kernel's boot ID, so a token cannot outlast a reboot even in a
 directory that does.
+
+Stored format: the boot token, `/run/food/ID/boot-BOOT_ID`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """The file with which the fence gate shows its long wait to foodctl, also while no daemon runs that could report it.
 
 The gate's process holds a lock on the file, so a report ends with that process.
+
+Stored format: the report of a waiting fence gate, `/run/food/.ID.gate-wait`.
 """
 
 from __future__ import annotations

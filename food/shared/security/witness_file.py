@@ -2,6 +2,8 @@
 
 Each line is a name and a value, as in a client's key file. The guardian imports this module, so it uses only the
 standard library.
+
+Stored format: the witness file.
 """
 
 import itertools

@@ -1,6 +1,8 @@
 """A cluster's record at its witness, and the calls with which a member reads and replaces it.
 
 The witness only stores the record. food/core/two_nodes/witness.py decides what it may become.
+
+Stored format: a cluster's record at its witness.
 """
 
 from __future__ import annotations
