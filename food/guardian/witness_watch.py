@@ -9,8 +9,8 @@ witness or none (protocol.md, T19). So a pair can fail over while its nodes have
 The host's last addresses are saved beside the data directory. Otherwise, a node that starts during an outage of DNS
 would have no witness, and so no failover. An outdated address does no harm, because the witness must prove its key.
 
-Stored format: the copy of the witness file in use, `/etc/food/ID.witness-in-use`. With a custom `run_dir`, both copies
-are beside `DATA_DIR`.
+Stored format: the copy of the witness file in use, `/etc/food/ID.witness-in-use`. With a custom `run_dir`, this copy
+and that of the secret are beside `DATA_DIR`.
 """
 
 from __future__ import annotations

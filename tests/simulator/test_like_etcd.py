@@ -1,10 +1,10 @@
 """The state machine does what etcd does: random commands go to both, and every answer, event and older state is equal.
 
 Where food differs on purpose (deploy/handbook/reference/etcd-api.md has the whole list):
-X1  `strict`: a key that is put and deleted in one transaction is always refused, deletions to the end included.
-X2  A transaction with several faults may be refused for another one of them.
-X3  food answers a compaction to revision 0, or below the last one, with "compacted"; etcd accepts 0 once.
-X4  A lease has the time to live that was asked for; etcd's least is 2 s.
+1. `strict`: a key that is put and deleted in one transaction is always refused, deletions to the end included.
+2. A transaction with several faults may be refused for another one of them.
+3. food answers a compaction to revision 0, or below the last one, with "compacted"; etcd accepts 0 once.
+4. A lease has the time to live that was asked for; etcd's least is 2 s.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ class Both:
     def write(self, txn: Txn) -> None:
         status, wanted = self.ask_etcd(self.etcd.do, txn)
         found = self.food(*translated(txn))
-        if {status, found.status} <= {"no_key", "no_lease"}:  # X2
+        if {status, found.status} <= {"no_key", "no_lease"}:  # difference 2
             self.refused += 1
             return
         assert found.status == status, (txn, found, status)
