@@ -21,6 +21,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 from food.conditions.catalog import Code
 from food.guardian import locks
 from food.guardian.gateway_process import HEARTBEAT_TIMEOUT_S
+from food.shared.parameters import RELOADABLE
 from food.shared.security.encryption_keys import INSECURE, derive
 
 
@@ -320,7 +321,7 @@ def test_configuration_file_on_a_hung_disk_blocks_nothing(node):
     node.up("backup", 100, "--config", str(config))
     shim.fail(switch, shim.ALL, shim.HANG)
 
-    node.send_from_daemon({"reload": {"key_file": str(node.secret)}})
+    node.send_from_daemon({"reload": dict.fromkeys(RELOADABLE) | {"key_file": str(node.secret)}})
     eventually("settings", lambda: node.heard("settings"))
     node.take_score(10)
     assert node.stop() == 0
@@ -419,7 +420,7 @@ def test_a_new_secret_is_shown_and_saved_before_it_is_used(node):
 
     def keys_sent_after(**settings):
         reloads, keys = len(node.heard("settings")), len(node.heard("keys"))
-        node.send_from_daemon({"reload": settings})
+        node.send_from_daemon({"reload": dict.fromkeys(RELOADABLE) | settings})
         eventually("settings", lambda: len(node.heard("settings")) > reloads)
         return node.heard("keys")[keys:]
 
