@@ -38,7 +38,7 @@ def add_setup(commands: Commands) -> None:
         f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
         "do. Run it as root on a node, also again after an interruption. It configures that node's cluster, and so "
         "refuses --endpoints and --key-file. --id names the resource (default: the only one, or food).",
-        example="etcd_port=2379",
+        example="etcd_port=2379 etcd_cert=auto --mail ops@example.com",
         refused=("--endpoints", "--key-file"),
         on_node=True,
     )

@@ -2,6 +2,7 @@
 # Constants of both playbooks. ../../handbook/guides/install.md#install-with-ansible lists the variables that you can
 # set.
 food_bundle_copy: /var/cache/food-bundle.run
+food_credentials_on_node: /run/food-credentials
 food_timeout: "{{ food_timeout_s | default(300) | int }}"
 # sudo's PATH lacks /usr/local/bin on RHEL.
 food_environment:

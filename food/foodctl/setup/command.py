@@ -183,9 +183,10 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, baseline: Baseline
             sent = f"Each of these nodes has sent a test mail to {', '.join(options.mail)}: {senders}."
             _show(options, [f"{sent} Check that all arrive."])
     facts = gather.gather_facts(food.resource.id)
-    findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
-    suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)
     primary = health.status.primary if health.status else None
+    findings = run_checks(facts, include_host=True)
+    steps = list(report.remaining_steps(facts, has_authentication=bool(primary and primary.users_on)))
+    suggested, is_safe = list(suggestions(facts)), all(finding.level != DANGER for finding in findings)
     state = f"{health.text}. Failover: ready." if primary and primary.failover_ready else f"{health.text}."
     left = [*(finding.line() for finding in [*findings, *suggested]), *(text for _, text in steps)]
     fields = fields | {

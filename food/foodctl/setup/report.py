@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from food.foodctl.setup.plan import Plan
 from food.pacemaker.checks.finding import DANGER, Finding
 from food.pacemaker.facts import drill_times
-from food.pacemaker.facts.model import Facts
+from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.parameters import parameters_of
 from food.shared.files.backup_status import SYSTEMD_RUNS, has_own_schedule
 
@@ -60,7 +60,7 @@ def endangered(plan: Plan, findings: Sequence[Finding]) -> str:
     return f"{done}. The exit code is 1 only because of the DANGER above ({names})."
 
 
-def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
+def remaining_steps(facts: Facts, *, has_authentication: bool = False) -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each step that this command can neither take nor verify."""
     resource = facts.foods[0].resource
     name, others = resource.id, [node for node in facts.nodes if node != facts.local]
@@ -68,7 +68,13 @@ def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
         text = f"On {', '.join(others)}, check the settings that cannot be seen from here, such as a firewall's"
         yield "other-nodes", f"{text}: foodctl doctor"
     parameters = parameters_of(resource)
-    if "etcd_port" in parameters and parameters.get("etcd_local", "group") == "group":
+    if "etcd_port" in parameters and parameters.get("etcd_cert") == "auto":
+        if not has_authentication:
+            foodctl = "foodctl" if len(food_resources(facts.cib)) == 1 else f"foodctl --id {name}"
+            command = f"{foodctl} user add NAME --readwrite PREFIX --credentials DIR"
+            yield "applications", f"Give each application a user and its credentials: {command}"
+            yield "authentication", f"Then shut out all clients without a user: {foodctl} auth enable"
+    elif "etcd_port" in parameters and parameters.get("etcd_local", "group") == "group":
         yield "etcd-group", "On every node, let the users of etcd's clients in: usermod --append --groups food USER"
     if others and (text := _fencing_test(facts)):
         yield "fencing-test", text

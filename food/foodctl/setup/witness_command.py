@@ -32,18 +32,17 @@ def do_witness(options: argparse.Namespace) -> int:
         raise Refused(f"only root can write {path}: run `sudo foodctl witness` on a node")
     file = _read_input()
     fetch_record(file, "the pasted line")
-    if other := _describe_other_file(path, file):
-        warn(other)
-        confirm(options, f"Replace it with the file of the witness {file.id} at {file.address}?")
-    target = os.path.realpath(path)
-    os.makedirs(os.path.dirname(target), 0o755, exist_ok=True)
-    sync_parent(os.path.dirname(target))
-    replace_file(target, file.format().encode(), 0o600, f"{target}.{os.getpid()}.new")
+    is_changed = _needs_writing(options, path, file)
+    if is_changed:
+        target = os.path.realpath(path)
+        os.makedirs(os.path.dirname(target), 0o755, exist_ok=True)
+        sync_parent(os.path.dirname(target))
+        replace_file(target, file.format().encode(), 0o600, f"{target}.{os.getpid()}.new")
     lines = [
-        f"The witness at {file.address} answers. Wrote {path}.",
-        f"Once both nodes have it, run `foodctl setup` on one. If the clone exists already, add witness={path}",
+        f"The witness at {file.address} answers. {path} {'is written' if is_changed else 'needs no change'}.",
+        f"Once both nodes have it, run `foodctl setup` on one. To add it to an existing clone, append witness={path}",
     ]
-    print_result(options, lines, {"file": path, "witness": file.id, "address": file.address})
+    print_result(options, lines, {"changed": is_changed, "file": path, "witness": file.id, "address": file.address})
     return 0
 
 
@@ -82,12 +81,17 @@ def _read_paste(terminal: int) -> bytes:
     return data
 
 
-def _describe_other_file(path: str, new: WitnessFile) -> str:
-    """Describe the file at `path`, unless there is none, or it has the same witness ID and so the same record."""
+def _needs_writing(options: argparse.Namespace, path: str, new: WitnessFile) -> bool:
+    """Return whether `path` differs from `new`. If it may name another record, raise Refused unless confirmed."""
     if not os.path.exists(path):
-        return ""
+        return True
     try:
         old = read_witness_file(path, may_be_ambiguous=True, hint="it may be another witness's")
     except KeyUnusable as error:
-        return str(error)
-    return "" if old.id == new.id else f"{path} is the file of another witness or cluster: {old.id} at {old.address}"
+        warn(str(error))
+    else:
+        if old.id == new.id:
+            return bool(old.ambiguity) or old.format() != new.format()
+        warn(f"{path} is the file of another witness or cluster: {old.id} at {old.address}")
+    confirm(options, f"Replace it with the file of the witness {new.id} at {new.address}?")
+    return True

@@ -113,7 +113,7 @@ def test_standard_input_may_have_the_line_or_the_file(host, path, pipe_in):
 def test_only_a_working_witness_is_written_and_another_one_needs_consent(host, path, pipe_in):
     own, other, removed = host.add("own", "other", "removed")
     host.run("remove", "removed")
-    pipe_in(format_line(own), code=0)
+    assert [pipe_in(format_line(own), "-w", "json", code=0).json()["changed"] for _ in range(2)] == [True, False]
     pipe_in("", code=USAGE)
     pipe_in(other.format()[:-9], "--yes", code=USAGE)
     pipe_in(format_line(removed), "--yes", code=REFUSED)
