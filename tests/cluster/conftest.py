@@ -62,7 +62,7 @@ def default_pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with new_cluster("default-pair", 2, tmp_path_factory.mktemp("default-pair"), token_ms=DEFAULT_TOKEN_MS) as found:
         witness.start(found.lab)
         witness.add_cluster(found.lab, "default-pair")
-        print(found.operator(*readme.SET_UP.split(), "--yes", *prepare_etcd_port(found)))
+        print(found.operator("foodctl", "setup", "--yes", *prepare_etcd_port(found)))
         yield found
 
 

@@ -9,7 +9,6 @@ def _blocks(heading):
 
 
 CREATE_WITH_PCS, SHOW_AND_MOVE = _blocks("Use it with pcs")
-(SET_UP,) = _blocks("Set up a cluster for production")
 
 
 def show_and_move(cluster):

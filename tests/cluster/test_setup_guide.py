@@ -1,6 +1,7 @@
 """The recommended setup, built with the commands of setup.md from a Pacemaker pair and a third host.
 
-The lab's client host is the third host. All tests share that one cluster, and the last one gives it a quorum device.
+The lab's client host is the third host, and the application's. All tests share that one cluster, and the last one
+gives it a quorum device.
 """
 
 import os
@@ -13,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from cluster import doctor, drills, takeovers, witness_host
+from cluster import doctor, drills, production, takeovers, witness_host
+from cluster.mailbox import Mailbox
 from cluster.operations import DATA, WAIT_S, Cluster, assert_clean
 from cluster.page_reader import PROMPT, Reader, assert_shown, code_blocks
 from cluster.pairs import times_logged, wait_served, wrap_fence_agent
@@ -32,28 +34,58 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 SETUP = "deploy/handbook/guides/setup.md"
 CLUSTER_SOFTWARE = re.compile(r"pacemaker|corosync|^pcs$")
-UNITS = "/usr/local/lib/systemd/system"  # where the lab's systemd looks
+HOSTS = {"w": layout.CLIENT, "app": production.APPLICATION, "n1": "n1", "n2": "n2"}  # by their prompts
+COMMANDS_MAX = 10
 SLOW_DEVICE_S = 5  # longer than `foodctl setup` assumes
 
 
 class Followed(NamedTuple):
     cluster: Cluster
-    reader: Reader
+    mailbox: Mailbox
     pulled_in: dict[str, set[str]]  # by package: what apt would install with it on an empty host
     witness_files: list[str]
-    setup_output: str
+    typed: list[tuple[handbook.Step, str]]  # each command after the packages, with its output
 
 
 def blocks(page, heading):
     return code_blocks((ROOT / page).read_text(), heading)
 
 
-def type_in(cluster, node, command):
+def type_in(cluster, node, command, answer="y\n"):
     """Run a command on a terminal, and answer its question with yes. Return its exit code and its output."""
     argv = ["script", "--quiet", "--return", "--command", command, "/dev/null"]
-    done = cluster.lab.run(node, argv, input="y\n", check=False, timeout_s=SETUP_S + WAIT_S)
+    done = cluster.lab.run(node, argv, input=answer, check=False, timeout_s=SETUP_S + WAIT_S)
     print(f"{node}# {command}\n{done.stdout}")
     return done.returncode, done.stdout.replace("[y/N] ", "[y/N] y\n")  # the terminal has echoed it too early
+
+
+def paste_into(cluster, node, command, line):
+    """Run a command on a terminal, and paste a line once it has prompted for that. Return its exit code and output."""
+    argv = ["script", "--quiet", "--return", "--command", command, "/dev/null"]
+    with cluster.lab.popen(node, argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        shown = ""
+        while not shown.endswith("shown): ") and (character := process.stdout.read(1)):
+            shown += character
+        process.stdin.write(f"{line}\n")
+        process.stdin.flush()
+        shown += process.stdout.read()
+    print(f"{node}# {command}\n{shown}")
+    return process.returncode, shown
+
+
+def take_step(cluster, step, line):
+    """Type a command of the page in its host's home directory, and return its output. `line` is the witness's."""
+    host, at_home = HOSTS[step.host], f"cd {production.HOME}; {step.command}"
+    match step.command.split():
+        case ["foodctl", "witness"]:
+            code, output = paste_into(cluster, host, at_home, line)
+        case ["scp", "-rp", directory, target]:  # the lab has no sshd
+            packed = cluster.sh(host, f"tar -C {production.HOME} -c {directory} | base64")
+            return cluster.sh(HOSTS[target.rstrip(":")], f"base64 -d | tar -C {production.HOME} -x", input=packed)
+        case words:
+            code, output = type_in(cluster, host, at_home, "y\n" if words[1] == "setup" else "")
+    assert code == 0
+    return output
 
 
 def packages_for_empty_host(package: Path):
@@ -83,44 +115,53 @@ def followed(tmp_path_factory):
         pulled_in = {
             name: packages_for_empty_host(*checkout.glob(f"{name}_*.deb")) for name in ("food", "food-witness")
         }
+        mailbox = Mailbox(cluster)
+        for host in {*HOSTS.values()}:
+            cluster.sh(host, f"mkdir {production.HOME}")
 
-        (_, _, first), *steps = blocks(SETUP, "Start the witness")
-        install, start = first.splitlines()
-        reader.run(layout.CLIENT, install)  # before `with_systemd` hides dpkg's database
-        files = cluster.sh(layout.CLIENT, "dpkg --listfiles food-witness").splitlines()
-        (unit,) = (path for path in files if path.endswith(".service"))
-        cluster.sh(layout.CLIENT, f"install -D --target-directory={UNITS} {unit}")
         with witness_host.with_systemd(cluster):
-            witness_host.run(cluster, layout.CLIENT, start)
-            for before, _, code in steps:
-                for host in reader.hosts(before):
-                    reader.run(host, code)
-            ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
-            code, output = type_in(cluster, "n1", shown.splitlines()[0].removeprefix(PROMPT))
-            assert code == 0
-            yield Followed(cluster, reader, pulled_in, files, output)
+            witness_host.let_packages_start_units(cluster)
+            print(reader.run(layout.CLIENT, blocks(SETUP, "Start the witness")[0][2]))
+            files = cluster.sh(layout.CLIENT, "dpkg --listfiles food-witness").splitlines()
+            typed = []
+            for step in handbook.steps((ROOT / SETUP).read_text()):
+                line = typed[0][1].splitlines()[0] if typed else ""
+                typed.append((step, take_step(cluster, step, line)))
+            yield Followed(cluster, mailbox, pulled_in, files, typed)
 
 
 @pytest.fixture
 def cluster(followed):
     takeovers.boot_all(followed.cluster)
     takeovers.wait_takeover_ready(followed.cluster)
+    followed.cluster.foodctl("user", "grant-role", "shared", "root", code=0)  # the load has the shared key
     return followed.cluster
+
+
+def test_at_most_ten_commands_print_what_the_page_shows(followed):
+    assert len(followed.typed) <= COMMANDS_MAX
+    outputs = {step.command: output for step, output in followed.typed}
+    key = followed.cluster.sh("n1", f"cat {witness.FILE}").split()[-1]
+    assert [command.split()[2] for command, output in outputs.items() if key in output] == ["add"]
+    for step, output in followed.typed:
+        output = re.sub(r"(?m)^(food-witness/.*/)\w+$", r"\g<1>5c1e…", output)
+        assert_shown(step.printed, output.replace("n1 is", "n2 is"))
+    (setup,) = (step for step, _ in followed.typed if step.command.startswith("foodctl setup"))
+    assert re.search(r"can take \d+ s", "".join(setup.printed))[0] in outputs[setup.command]
+    assert "foodctl user add NAME" in outputs[setup.command] and "foodctl auth enable" in outputs[setup.command]
 
 
 def test_one_setup_leaves_nothing_to_change_or_to_suggest(followed):
     cluster = followed.cluster
-    typed = [code for _, code in re.findall(r"(?ms)^( *)```\w*\n(.*?)^\1```", (ROOT / SETUP).read_text())]
-    assert len(re.findall(rf"(?m)^ *({PROMPT})?foodctl setup", "".join(typed))) == 1
-    assert all(status["witness"] and status["takeover_ms"] == 1000 for status in cluster.statuses())
     report = cluster.foodctl("--output=json", "doctor", node="n2", code=0).json()
     assert (report["findings"], report["suggestions"]) == ([], [])
     print(cluster.foodctl("doctor", "--pause", code=0).out)
-    assert not cluster.foodctl("--output=json", "setup", "--dry-run", code=0).json()["changes"]
-    followed.reader.follow(SETUP, "Check the cluster")
-    ((_, _, shown),) = blocks(SETUP, "Run foodctl setup")
-    assert_shown(shown.splitlines()[1:], followed.setup_output.replace("n1 is", "n2 is"))
-    assert re.search(r"can take \d+ s", shown)[0] in followed.setup_output
+    again = cluster.foodctl("--output=json", "setup", "--yes", code=0).json()
+    assert not again["changes"] and "authentication" not in [step["name"] for step in again["steps"]]
+
+
+def test_the_pair_is_ready_for_production(followed):
+    production.assert_promises_hold(followed.cluster, followed.mailbox)
 
 
 def test_the_third_host_has_no_pacemaker(followed):
@@ -198,8 +239,9 @@ def test_a_node_is_replaced_as_members_md_describes(cluster):
             shutil.rmtree(lab.path(lost, directory))
         cluster.boot(lost)
         cluster.wait_status(lost)
-        copy = cluster.sh(survivor, f"cat {witness.FILE}")
-        cluster.sh(lost, f"install -D -m 0600 /dev/stdin {witness.FILE}", input=copy)
+        add = handbook.steps(handbook.section("guides/setup.md", "Start the witness"))[0].command
+        line = type_in(cluster, layout.CLIENT, add, "")[1].splitlines()[0]
+        assert paste_into(cluster, lost, "foodctl witness", line)[0] == 0
         assert type_in(cluster, lost, f"foodctl member add {lost}")[0] == 0
         takeovers.wait_takeover_ready(cluster)
         lab.kill(survivor)

@@ -19,6 +19,7 @@ from cluster.pairs import (
     wrap_fence_agent,
 )
 from lab import layout, witness
+from support import handbook
 from support.marks import only_long
 from support.paths import ROOT
 
@@ -70,7 +71,7 @@ def id_in(text):
 
 def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
     epoch, page = plain.epoch("n1"), (GUIDES / "members.md").read_text()
-    start, add, install = (code for _, _, code in code_blocks((GUIDES / "setup.md").read_text(), "Start the witness"))
+    add, *on_nodes = handbook.steps(handbook.section("guides/setup.md", "Start the witness"))
     ((_, _, setup),) = code_blocks(page, "Add a witness")
     ((_, _, show),) = code_blocks(page, "Move, replace or remove a witness")
     for host in (layout.CLIENT, *plain.hosts):
@@ -80,14 +81,14 @@ def test_the_guide_adds_a_witness_under_load_without_a_pause(plain, figures):
         return witness_host.run(plain, host, f"cd /run/home; {code}", **options)
 
     with witness_host.with_systemd(plain):
-        run(layout.CLIENT, start.splitlines()[-1])  # test_setup_guide.py also installs the package
-        run(layout.CLIENT, add)
+        run(layout.CLIENT, "systemctl enable --now food-witness")  # test_setup_guide.py installs the package instead
+        run(layout.CLIENT, f"{add.command} >shop1.witness")
         text = run(layout.CLIENT, "cat shop1.witness")
         modes = run(layout.CLIENT, "stat -c '%a %U' shop1.witness /var/lib/food-witness/secret")
         assert modes.splitlines() == ["600 root", "600 food"]
         with plain.load() as load:
-            for node in plain.hosts:
-                run(node, f"cat >shop1.witness; {install}", input=text)
+            for node, command, _ in on_nodes:
+                run(node, f"rm -f {witness.FILE}; {command}", input=text)
             mark, began = plain.mark(), time.monotonic()
             print(run("n1", f"script --quiet --return --command '{setup}' /dev/null", input="y\n"))
             assert witnesses(plain) == [id_in(text)] * 2

@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cluster import recipes
-from cluster.page_reader import PROMPT, code_blocks
+from cluster.page_reader import code_blocks
 from lab import layout
 from machines.scenarios import Machines
 from machines.third_host import QNETD, WITNESS, ThirdHost
 from machines.vm_lab import VmLab
+from support import handbook
 from support.paths import ROOT
 
 SHARED_DISK = "/dev/vdc"
@@ -119,11 +120,10 @@ def follow_watchdog_guide(lab: VmLab, third: ThirdHost) -> None:
 def follow_setup_guide(lab: VmLab, third: ThirdHost) -> None:
     """Add the witness, and run `foodctl setup` as setup.md does."""
     third.start(WITNESS)
-    key, install = third.add_cluster("shop1"), commands_of("setup.md", "Start the witness")[-1]
-    for node in lab.nodes:
-        lab.sh(node, f"cat >shop1.witness; {install}", input=key)
-    (shown,) = commands_of("setup.md", "Run foodctl setup")
-    print(lab.sh("n1", f"{shown.splitlines()[0].removeprefix(PROMPT)} --yes"))
+    key = third.add_cluster("shop1")
+    for node, command, _ in handbook.steps(handbook.section("guides/setup.md", "Start the witness"))[1:]:
+        lab.sh(node, command, input=key)
+    print(lab.sh("n1", "foodctl setup --yes"))  # the page's arguments are optional
 
 
 @contextlib.contextmanager

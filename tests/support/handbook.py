@@ -3,12 +3,33 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 from support.paths import ROOT
 
 HANDBOOK = ROOT / "deploy" / "handbook"
 # A code block is matched as a whole, so that its comments are not taken for headings.
 _BLOCK_OR_HEADING = re.compile(r"^ *```.*?^ *```|^(#+) ([^\n]*)\n", re.M | re.S)
+_PROMPT = re.compile(r"^(\w+)[#$] (?=\S)", re.M)
+
+
+class Step(NamedTuple):
+    """A command that a page shows behind a prompt, such as `n1# `."""
+
+    host: str
+    command: str
+    printed: list[str]
+
+
+def steps(text: str) -> list[Step]:
+    """Return the commands of the code blocks that have prompts, each with the output that is shown below it."""
+    found = []
+    for indent, block in re.findall(r"^( *)```\w*\n(.*?)\n\1```", text, re.M | re.S):
+        _, *parts = _PROMPT.split(re.sub(f"(?m)^{indent}", "", block))
+        for host, rest in zip(parts[::2], parts[1::2], strict=True):
+            command, *printed = rest.splitlines()
+            found.append(Step(host, command, printed))
+    return found
 
 
 def section(page: str, heading: str) -> str:
