@@ -58,9 +58,11 @@ class Due(NamedTuple):
 
 
 def about_test(view: View, node: str) -> Message:
+    """Return a test mail. It omits the nodes' states: a new cluster sends it while they are still starting."""
     fields = [("Time", _format_time(view.now_s))]
     advice = Advice("Nothing. `foodctl setup --mail` has asked each node for this mail, to test its mailer.")
-    return _message(view, INFO, [f"test mail from {node}", f"{view.primary} is primary"], fields, advice)
+    headlines = [f"test mail from {node}", f"{view.primary} is primary"]
+    return _message(view, INFO, headlines, fields, advice, has_nodes=False)
 
 
 def about_repair(view: View, node: str) -> Message:
@@ -231,6 +233,8 @@ def _message(
     fields: Sequence[tuple[str, str]],
     advice: Advice,
     earlier: Sequence[str] = (),
+    *,
+    has_nodes: bool = True,
 ) -> Message:
     drill = "".join(f"drill of {name}: " for name, node in view.nodes.items() if node.is_drilled)
     subject = f"{view.resource}: [{view.cluster}] {severity}: {drill}{'; '.join(dict.fromkeys(headlines))}"
@@ -239,7 +243,8 @@ def _message(
     if advice.command:
         program = "foodctl" if view.resource == DEFAULT_RESOURCE else f"foodctl --id {view.resource}"
         lines.append(f"{' ' * LABEL_CHARS}  {program} {advice.command}")
-    lines += ["", f"The nodes at {_format_time(view.now_s)}:", *_describe_nodes(view), *earlier]
+    if has_nodes:
+        lines += ["", f"The nodes at {_format_time(view.now_s)}:", *_describe_nodes(view), *earlier]
     return Message(textwrap.shorten(_to_ascii(subject), SUBJECT_CHARS_MAX, placeholder=" ..."), "\n".join(lines))
 
 
