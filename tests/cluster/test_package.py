@@ -32,7 +32,8 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
         cluster.directory, reader = tmp_path, Reader(cluster, checkout)
         reader.follow("deploy/handbook/guides/setup.md", "Install the Debian package")
         cluster.operator("foodctl", "setup", "--yes")  # test_setup_guide.py compares its output with the page
-        reader.follow("deploy/handbook/guides/setup.md", "Check the cluster")
+        cluster.foodctl("put", "lamp", "on", code=0)
+        cluster.foodctl("check", code=0)
 
         (older,) = checkout.glob("food_*.deb")
         newer = build_package(tmp_path)  # the version contains the build time in seconds
