@@ -15,11 +15,11 @@
   loop: "{{ food_users | list }}"
 
 # An interrupted run leaves the credentials on the node, and the next one finds them there.
-- name: Add the users that do not exist, or whose credentials the control machine lacks
+- name: Add the users that do not exist, or whose credentials the control machine lacks  # noqa: command-instead-of-shell
   vars:
     existing: "{{ (food_access.stdout_lines[0] | from_json).users | map(attribute='user') | list }}"
   when: item.key not in existing or (food_credentials ~ '/' ~ item.key ~ '/key.pem') is not file
-  ansible.builtin.shell: >-  # noqa: command-instead-of-shell
+  ansible.builtin.shell: >-
     foodctl --id food --timeout {{ food_timeout }} user add {{ item.key | quote }} {{ item.value }}
     --credentials {{ (food_credentials_on_node ~ '/' ~ item.key) | quote }}
   loop: "{{ food_users | dict2items }}"
