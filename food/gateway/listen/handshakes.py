@@ -11,6 +11,7 @@ OWN_ISSUER = (
 )
 NOT_TLS = "the client does not use TLS: use https://"
 DISTRUSTS = "the client does not trust etcd_cert: give it the signing CA, and use an address that etcd_cert lists"
+NO_CERTIFICATE = "the client sent no certificate: give it one that is signed by etcd_ca"
 TOO_OLD = "the client offers only older versions of TLS: update it, or allow 1.2 with etcd_tls12=true"
 BY_VERIFY_CODE = {  # X509_V_ERR_… of OpenSSL
     **dict.fromkeys((2, 7, 19, 20, 21), UNKNOWN_ISSUER),
@@ -23,13 +24,20 @@ BY_VERIFY_CODE = {  # X509_V_ERR_… of OpenSSL
     ),
 }
 BY_REASON = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client sent no certificate: give it one that is signed by etcd_ca",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": NO_CERTIFICATE,
     **dict.fromkeys(("HTTP_REQUEST", "WRONG_VERSION_NUMBER"), NOT_TLS),
     **dict.fromkeys(("UNSUPPORTED_PROTOCOL", "VERSION_TOO_LOW"), TOO_OLD),
     "NO_SHARED_CIPHER": "the client has no cipher in common with food: enable ECDHE with AES-GCM or ChaCha20",
     **dict.fromkeys(("TLSV1_ALERT_UNKNOWN_CA", "SSLV3_ALERT_BAD_CERTIFICATE"), DISTRUSTS),
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": DISTRUSTS,
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the client reports that etcd_cert has expired: renew it, or check the clocks",
+}
+NEW_CREDENTIALS = "make credentials with foodctl user credentials USER DIRECTORY"
+WITH_AUTO = {  # what replaces a cause if there is no etcd_ca, but etcd_cert=auto
+    UNKNOWN_ISSUER: f"the client certificate is not from this cluster's present secret: {NEW_CREDENTIALS}",
+    NO_CERTIFICATE: f"the client sent no certificate: {NEW_CREDENTIALS}",
+    DISTRUSTS: "the client does not trust this node: give it the ca.pem of current credentials, and use an address of"
+    " the node, or one in client_addresses or etcd_hosts",
 }
 
 

@@ -228,6 +228,7 @@ class Listeners:
             )
         except OSError as error:
             if cause := handshakes.describe_failure(error):
+                cause = handshakes.WITH_AUTO.get(cause, cause) if self._args.secret else cause
                 policy.refusals.add_handshake(address, cause)
             error.__traceback__ = None  # asyncio's frames hold the error, so they and the TLS buffers form a cycle
         self._handshakes.pop(client, None)

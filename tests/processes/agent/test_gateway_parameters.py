@@ -20,6 +20,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.conditions.catalog import Code
 from food.shared.security.authority import Authority
+from food.shared.security.encryption_keys import derive
 
 PORT, METRICS_PORT = 23_841, 23_842
 VIRTUAL_IP = "127.0.3.9"
@@ -78,6 +79,7 @@ def test_a_reload_turns_tls_on_and_a_typing_error_does_not_turn_it_off(node):
     for name in (ADDRESS, "127.0.0.1", "::1", "localhost", "n1", socket.gethostname()):
         assert serves_tls(node, secret, name), name
     assert not serves_tls(node, secret, "other.example")
+    eventually("the remedy in the log", lambda: "client_addresses or etcd_hosts" in node.log)
     assert (node.run_dir / "gateway.pem").stat().st_mode & 0o777 == 0o600
     wait_saved(node, "food.example")
 
@@ -98,6 +100,9 @@ def test_a_new_virtual_ip_or_secret_gives_a_new_certificate_without_a_restart(no
     reload(node, **AUTO, client_addresses=VIRTUAL_IP)
     eventually("the virtual IP", lambda: serves_tls(node, first, VIRTUAL_IP, VIRTUAL_IP))
     reload(node, **AUTO, client_addresses=VIRTUAL_IP, key_file=str(second))
+    wait_for(node, Code.SECRET_PENDING, str(second))
+    assert serves_tls(node, first, ADDRESS), "the certificate changes only with the daemon's keys"
+    node.cli.force_secret(derive(second.read_bytes(), "food", "").name)
     eventually("the new CA", lambda: serves_tls(node, second, VIRTUAL_IP, VIRTUAL_IP))
     assert not serves_tls(node, first, ADDRESS)
     assert node.pid("daemon.lock") == daemon
@@ -133,7 +138,7 @@ def test_a_set_takes_effect_once_its_port_is_free_and_its_files_exist(node):
         wait_for(node, Code.SETTING_REPLACED, files["etcd_cert"])
         issue(node.directory, ADDRESS)
         wait_for(node, Code.SETTING_REPLACED, f"port {METRICS_PORT} is in use")
-        assert node.gateway() == gateway and GATEWAY.ready()
+        assert gateway in node.running("food.gateway") and GATEWAY.ready()  # a trial may run beside it
     eventually("the metrics", METRICS.ready)
     wait_saved(node, files["etcd_cert"])
     assert node.report()["expiries"]
