@@ -25,7 +25,7 @@ from food.foodctl.messages import warn
 from food.pacemaker.parameters import in_effect, read_clones
 from food.shared.files.durable import replace_file, sync_path
 from food.shared.parameters import AUTO
-from food.shared.security import pem
+from food.shared.security import pem, x509
 from food.shared.security.authority import Authority, public_key_hash
 from food.shared.security.curve import client_keys
 from food.shared.security.encryption_keys import KeyUnusable, derive, read_secret
@@ -61,11 +61,11 @@ class Credentials:
         if any(len(found) != 1 for found in paths.values()):
             return None
         try:
-            _, der = next(pem.parse_pem(pem.read_pem(str(paths[CERTIFICATE][0]), pem.CERTIFICATE), pem.CERTIFICATE))
+            der = x509.certificates(pem.read_pem(str(paths[CERTIFICATE][0]), pem.CERTIFICATE))[0]
             key = public_key_hash(der)
         except ValueError:
             return None
-        is_of_this_secret = self._authority.name.encode() in der
+        is_of_this_secret = self._authority.name.encode() in x509.parse_certificate(der).issuer
         return key if is_of_this_secret and key in registered else None
 
     def _unfinished(self, name: str) -> Path:

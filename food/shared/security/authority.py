@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from food.shared.security.encryption_keys import derive_authority_seed
+from food.shared.security.x509 import parse_certificate
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -135,11 +136,7 @@ class Authority:
 
 def public_key_hash(certificate_der: bytes) -> bytes:
     """Return the SHA-256 of a certificate's SubjectPublicKeyInfo. Raise ValueError if the certificate is invalid."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
-    public_key = x509.load_der_x509_certificate(certificate_der).public_key()
-    return hashlib.sha256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+    return hashlib.sha256(parse_certificate(certificate_der).public_key).digest()
 
 
 def _alternative_name(host: str) -> x509.GeneralName:

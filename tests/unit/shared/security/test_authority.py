@@ -2,8 +2,10 @@
 
 import contextlib
 import ssl
+from hashlib import sha256
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 
 from food.shared.security.authority import AUTHORITY_NAME, Authority, public_key_hash
 
@@ -38,6 +40,9 @@ def test_user_reaches_node_and_is_known_by_its_public_key(tmp_path, host):
     user = Authority(SECRET, "food").issue_user("é" * 100)
     server = handshake(tmp_path, Authority(SECRET, "food").issue_node(HOSTS), user, host)
     assert public_key_hash(server.getpeercert(binary_form=True)) == user.public_key_hash
+    key = serialization.load_pem_private_key(user.key, None).public_key()
+    key_info = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    assert user.public_key_hash == sha256(key_info).digest()  # which is stored, and so must never change
     seen = server.getpeercert()
     assert (seen["notBefore"], seen["notAfter"]) == ("Jan  1 00:00:00 1970 GMT", "Dec 31 23:59:59 9999 GMT")
     assert AUTHORITY_NAME.fullmatch(seen["issuer"][0][0][1])
