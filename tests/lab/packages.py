@@ -58,6 +58,7 @@ TESTS = (
     "python3-etcd",
     "python3-etcd3",
     "python3-grpcio",
+    "python3-idna",
     "python3-venv",
     "python3-websocket",
     "rclone",
