@@ -387,8 +387,11 @@ class TimelineRecorder:
             self._unwritten = {row.key: row for row in self._rows() if row.revision}
 
     def _append_rows(self, primary: Primary) -> None:
-        if self._replica.leadership.state.phase is not Phase.LEADING:
-            return  # a successor should not have to fetch another entry
+        # A successor should not have to fetch another entry. But only this node knows of a row that is still new.
+        phase = self._replica.leadership.state.phase
+        has_new_row = any(row.revision == 1 for row in self._unwritten.values())
+        if not (phase is Phase.LEADING or (phase is Phase.OFFERING and has_new_row)):
+            return
         if self._local.commit >= self._written_index:
             self._unapplied.clear()
         if primary.log_version >= TIMELINE_VERSION:

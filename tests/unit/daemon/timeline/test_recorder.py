@@ -739,6 +739,17 @@ def test_a_full_disk_keeps_its_length_and_its_cause_through_the_failover():
     assert [row.kind for row in parse_attribute(sim.node("n2").health.timeline.attribute)] == ["promotion"]
 
 
+def test_a_refusal_that_ends_while_the_role_is_offered_has_its_row():
+    sim = default_pair()
+    sim.node("n1").low_space_until_ms = sim.now + 2_000
+    sim.run(1_700)
+    sim.replica("n1").leadership.demote(sim.now, 200, 10_000)
+    sim.run(1_000)
+    offer_role(sim, "n2")
+    sim.run(200)
+    assert [(row.cause, row.subject) for row in refusals(sim)] == [("disk_full", "n1")]
+
+
 @pytest.mark.parametrize("has_failover", [False, True])
 def test_an_unfinished_restore_has_one_row_of_its_whole_length(has_failover):
     sim = paired()
