@@ -102,4 +102,4 @@ def check_run(seed: int) -> list[Event]:
         if node.up and node.running.serves_clients and len(node.running.local.voters) > 1:
             ongoing = [row for row in node.running.local.promotion_history if row.alone_ms == ONGOING_MS]
             assert not ongoing, f"seed {seed}: {ongoing}"
-    return rows
+    return rows_of(sim.nodes)
