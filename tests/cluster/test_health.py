@@ -92,7 +92,7 @@ def test_two_of_three_continue_without_a_primary_whose_large_packets_are_lost(se
         (
             "mv /etc/corosync/authkey /run/away",
             "mv /run/away /etc/corosync/authkey",
-            Code.START_WOULD_FAIL,
+            Code.SETTING_REPLACED,
         ),
         (
             "mount -o remount,nr_inodes=$(($(df --output=iused /var/lib/food | tail -1) + 20)) /var/lib/food",
