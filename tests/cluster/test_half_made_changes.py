@@ -8,7 +8,6 @@ import pytest
 from cluster.monitoring import wait_check, wait_condition
 from cluster.operations import RESOURCE
 from cluster.pairs import other, victim_and_survivor
-from cluster.takeovers import wait_takeover_ready
 from lab import witness
 from support.marks import only_long, plain_cases
 from support.paths import ROOT
@@ -29,12 +28,22 @@ def pair(ready_pair):
     """Provide the default pair. Afterward, it uses Corosync's authkey again, and both nodes have one witness file."""
     keys = keys_of(ready_pair)
     yield ready_pair
+    start_lost_nodes(ready_pair)
     ready_pair.set_parameters(key_file="")
-    ready_pair.repair()
-    ready_pair.wait(lambda: keys_of(ready_pair) == keys, "the former keys")
     for node in ready_pair.hosts:
         ready_pair.sh(node, f"rm -f {KEY_FILE}; cat /etc/food/{RESOURCE}.witness-in-use >{witness.FILE}")
+    ready_pair.wait(lambda: keys_of(ready_pair) == keys, "the former keys")
+    ready_pair.repair()
     wait_check(ready_pair, "n1", OK)
+
+
+def start_lost_nodes(pair):
+    """Start the nodes that are off. Unlike `repair`, do not wait for the warnings of a half-made change to end."""
+    if not pair.on():
+        pair.lab.start(*pair.hosts)
+    if off := [node for node in pair.hosts if node not in pair.on()]:
+        pair.boot(*off)
+    pair.lab.wait_online()
 
 
 def keys_of(pair):
@@ -73,8 +82,8 @@ def test_one_node_has_a_new_secret_and_a_new_witness_file(pair, role, fault):
         pair.lab.kill(*lost)
         if len(lost) == 1:
             wait_write(pair, other(pair, *lost))
-    pair.repair()
-    wait_takeover_ready(pair)
+    start_lost_nodes(pair)
+    pair.wait_failover_ready()
     wait_write(pair, lacking)
     wait_check(pair, lacking, WARNING, f"waits for {lacking}", Code.WITNESS_DIFFERS(node=changed).text)
     assert keys_of(pair) == keys and pair.status(changed)["witness"] == former_witness
@@ -115,7 +124,7 @@ def test_a_forced_switch_outlasts_a_power_loss_and_the_other_node_follows(pair):
     pair.sh(survivor, command.replace("3f2a9c41", name))
     wait_new_secret(pair)
     pair.lab.kill(survivor)
-    pair.repair()
+    start_lost_nodes(pair)
     wait_new_secret(pair)
     wait_write(pair, lost)
 
@@ -127,7 +136,7 @@ def test_a_node_that_restarts_with_an_overwritten_file_keeps_the_secret_in_use(p
     pair.sh(backup, f"cp -p {CLUSTER_SECRET} /run/authkey; echo >>{CLUSTER_SECRET}")
     try:
         pair.wait_restarted(backup, pair.kill(backup))
-        pair.repair()
+        pair.wait_failover_ready()
         wait_condition(pair, backup, Code.SECRET_PENDING, other(pair, backup))
         assert keys_of(pair) == keys
     finally:
