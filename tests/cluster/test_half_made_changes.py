@@ -47,7 +47,7 @@ def start_lost_nodes(pair):
 
 
 def keys_of(pair):
-    return {status.get("self", {}).get("keys", "") for status in pair.statuses()}
+    return {pair.wait_status(node)["self"]["keys"] for node in pair.on()}
 
 
 def write_secret(pair, node, secret):
@@ -103,11 +103,11 @@ def test_both_changes_take_effect_once_the_other_node_has_the_files(pair):
     pair.foodctl("user", "delete", "remote", code=0)
     witness.install_file(pair.lab, file, backup)
     pair.wait(lambda: pair.status(backup)["witness"] == WitnessFile.parse(file).id, "the new witness")
-    before = pair.epoch(primary), pair.status(primary)["member_list"]
+    before = pair.epoch(primary), pair.status(primary)["self"]["member_list"]
     write_secret(pair, backup, secret)
     wait_new_secret(pair)
     wait_check(pair, backup, OK)
-    assert (pair.epoch(primary), pair.status(primary)["member_list"]) == before
+    assert (pair.epoch(primary), pair.status(primary)["self"]["member_list"]) == before
 
 
 @only_long

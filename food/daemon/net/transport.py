@@ -72,6 +72,8 @@ LOADED_WAITS, SHORT_WAIT_S = 8, 0.001  # this many short waits in a row mean loa
 SPIN_PAUSE_S = 0.25
 EVENTS_MAX = 32  # per epoll call; more than the number of descriptors
 HANDSHAKE_RETRY_MS = 1_000  # how often failed handshakes are retried; ZeroMQ does not retry them
+# After a change of keys, the peers follow within moments. A whole second without them would begin a takeover.
+QUICK_RETRY_MS, QUICK_RETRIES = 100, 20
 
 # On a busy machine, simultaneous handshakes of all clients take this long. With a shorter timeout, they would all be
 # aborted and restarted, and none would ever succeed.
@@ -158,6 +160,7 @@ class Transport:
         self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
         self._address_in_use: dict[str, str] = {}  # by node: the link on which messages are sent to it
         self._handshakes_retried_ms = 0
+        self._quick_retries_left = 0
         # By address. They outlast a change of keys, because a peer would take a refused probe for this daemon's exit.
         self._log_listeners: dict[str, sockets.socket] = {}
         # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
@@ -265,6 +268,7 @@ class Transport:
         self._client_addresses.clear()
         self._open_tcp(keys)
         self.set_peers(peers)
+        self._quick_retries_left = QUICK_RETRIES
         deadline = time.monotonic() + BIND_TIMEOUT_S
         while (errors := self.set_client_addresses(client_addresses)) and time.monotonic() < deadline:
             time.sleep(0.05)  # ZeroMQ's own thread may still be closing the old listeners
@@ -443,12 +447,13 @@ class Transport:
                 raise
 
     def retry_failed_handshakes(self, now_ms: int) -> None:
-        """Reconnect to the peers whose handshake failed, at most once per HANDSHAKE_RETRY_MS.
+        """Reconnect to the peers whose handshake failed, if that is due.
 
         ZeroMQ does not retry, but the peer may only be slightly behind in a key change.
         """
-        if now_ms - self._handshakes_retried_ms < HANDSHAKE_RETRY_MS:
+        if now_ms - self._handshakes_retried_ms < (QUICK_RETRY_MS if self._quick_retries_left else HANDSHAKE_RETRY_MS):
             return
+        self._quick_retries_left = max(0, self._quick_retries_left - 1)
         self._handshakes_retried_ms = now_ms
         for (node, address), (dealer, events) in list(self._dealers.items()):
             dealer.getsockopt(_EVENTS)  # makes ZeroMQ free lost connections, even on an unused link
