@@ -1,4 +1,4 @@
-"""The resource parameters. Do not edit: deploy/manual generates this file from food/shared/parameters.py."""
+"""The resource parameters. Do not edit: deploy/dev/generate writes this file from food/shared/parameters.py."""
 
 # ruff: noqa: E501  # one generated line for each parameter
 # fmt: off

@@ -1,7 +1,7 @@
 """The blocking client library, which applications import with `from food import Client`.
 
 It implements the daemon's wire protocol, but imports none of the daemon's code. food/aio has the same client for
-asyncio, and deploy/sync-client generates the modules here that say so from that.
+asyncio, and deploy/dev/generate derives the modules here that say so from that.
 """
 
 from food.client.client import Client, Members

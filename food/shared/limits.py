@@ -4,7 +4,8 @@ One client that uses up such a limit hurts all the others. Each entry gets the m
 food_limit_max, the condition `limit_near`, and through that the alert FoodNearLimit. The daemon measures its limits in
 food/daemon/clients/limits.py, and the gateway in food/gateway/limits.py. The quota has conditions of its own.
 
-After a change, run deploy/manual. tests/manual/test_shared_limits.py compares this table with the manual's limits.
+After a change, run deploy/dev/generate. tests/manual/test_shared_limits.py compares this table with the manual's
+limits.
 """
 
 from __future__ import annotations

@@ -328,7 +328,7 @@ def test_wrong_markers_are_refused(text):
 
 
 def test_the_pages_and_plots_show_the_saved_results():
-    """If this fails, run tests/bench/figures --write."""
+    """If this fails, run deploy/dev/generate."""
     saved = {one: ROOT / f"tests/bench/results/{one}.json" for one in parts.PARTS}
     results = {one: json.loads(file.read_text()) for one, file in saved.items() if file.exists()}
     assert results and not any(result["short"] for result in results.values())

@@ -1,4 +1,4 @@
-"""Tests that deploy/site builds the handbook without a warning, into a searchable site that needs no network."""
+"""Tests that deploy/dev/site builds the handbook without a warning, into a searchable site that needs no network."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LOADED = re.compile(r"""<(?:script|img)[^>]* src="([^"]+)|<link[^>]* href="([^"]
 
 
 def build(checkout: Path, folder: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([checkout / "deploy/site", folder], capture_output=True, text=True, check=False)
+    return subprocess.run([checkout / "deploy/dev/site", folder], capture_output=True, text=True, check=False)
 
 
 @pytest.fixture(scope="module")

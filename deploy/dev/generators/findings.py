@@ -55,7 +55,7 @@ With the [exit codes](foodctl.md#exit-codes) 2 and 3, the object has the fields 
 
 def reference_page() -> str:
     table = markdown.table(("name", "meaning"), ((f"`{name}`", meaning) for name, meaning in MEANINGS.items()))
-    source = "food/foodctl/doctor/finding.py and deploy/generators/findings.py"
+    source = "food/foodctl/doctor/finding.py and deploy/dev/generators/findings.py"
     return markdown.page("The doctor's findings", source, INTRODUCTION, table, NODE_NEEDS, _needs_table(), JSON_OUTPUT)
 
 

@@ -157,7 +157,7 @@ def limit_row(limit: Limit) -> str:
 
 def reference_page() -> str:
     items = "\n".join(map(list_item, families()))
-    source = "food/gateway/services/metrics.py and deploy/generators/metrics.py"
+    source = "food/gateway/services/metrics.py and deploy/dev/generators/metrics.py"
     return markdown.page(
         "Metrics", source, INTRODUCTION, items, LABELS, SHARED_LIMITS + "\n".join(map(limit_row, Limit))
     )

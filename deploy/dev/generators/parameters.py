@@ -8,7 +8,7 @@ from food.shared.parameters import COMMON, GATEWAY, PARAMETERS, RELOADABLE, RESO
 from generators import markdown
 
 AGENT_MODULE = '''\
-"""The resource parameters. Do not edit: deploy/manual generates this file from food/shared/parameters.py."""
+"""The resource parameters. Do not edit: deploy/dev/generate writes this file from food/shared/parameters.py."""
 
 # ruff: noqa: E501  # one generated line for each parameter
 # fmt: off
