@@ -24,6 +24,7 @@ from food.guardian.startup.last_good import WRITE_RETRY_S, WRITTEN, shortened, w
 from food.guardian.startup.preflight import StartRefused
 from food.guardian.startup.validation import check_gateway
 from food.shared.files.durable import sync_parent
+from food.shared.net.addresses import is_loopback
 from food.shared.parameter_files import GATEWAY_SET, LastGoodValues
 from food.shared.parameters import AUTO, GATEWAY_ERROR, Value
 from food.shared.security.encryption_keys import INSECURE
@@ -34,13 +35,20 @@ PASSED = "passed"
 Settings = Mapping[str, Value]  # a value for each name in GATEWAY_SET; empty if the gateway is off
 
 
-def ports_of(settings: Settings) -> set[int]:
-    return {int(port) for name in ("etcd_port", "metrics_port") if (port := settings.get(name))}
+def _is_plain(settings: Settings) -> bool:
+    return settings.get("plaintext") == INSECURE and settings["etcd_local"] == "open"
 
 
 def needs_certificates(settings: Settings) -> bool:
-    is_plain = settings.get("plaintext") == INSECURE and settings["etcd_local"] == "open"
-    return bool(settings.get("etcd_port") and settings["etcd_cert"]) and not is_plain
+    return bool(settings.get("etcd_port") and settings["etcd_cert"]) and not _is_plain(settings)
+
+
+def _sockets_of(settings: Settings, addresses: list[str]) -> set[tuple[str, int]]:
+    """Return each address and port on which a gateway with this set listens."""
+    serves_remote_clients = settings.get("etcd_cert") or _is_plain(settings)
+    etcd_addresses = addresses if serves_remote_clients else [*filter(is_loopback, addresses)]
+    listeners = (etcd_addresses, settings.get("etcd_port")), (addresses, settings.get("metrics_port"))
+    return {(address, int(port)) for used, port in listeners if port for address in used}
 
 
 class GatewaySettings:
@@ -81,7 +89,8 @@ class GatewaySettings:
         """Take note of the parameters of a start or a reload."""
         if parameters["plaintext"] == INSECURE and self._chosen.get("etcd_cert") == AUTO:
             self._chosen = {}  # there is no secret to derive its certificates from
-        wanted = {name: parameters[name] for name in GATEWAY_SET} if ports_of(parameters) else {}
+        has_port = parameters["etcd_port"] or parameters["metrics_port"]
+        wanted = {name: parameters[name] for name in GATEWAY_SET} if has_port else {}
         if GATEWAY_ERROR in parameters:
             self._wanted = None
             self._decide(str(parameters[GATEWAY_ERROR]))
@@ -154,10 +163,9 @@ class GatewaySettings:
                 check_gateway(wanted, self._owner)
         except (StartRefused, OSError, ValueError) as error:
             return shortened(error)
-        for port in ports_of(wanted) - ports_of(self._chosen):
-            for address in addresses:
-                if _is_in_use(address, port):
-                    return f"port {port} is in use on {address}: free it, or change etcd_port or metrics_port"
+        for address, port in sorted(_sockets_of(wanted, addresses) - _sockets_of(self._chosen, addresses)):
+            if _is_in_use(address, port):
+                return f"port {port} is in use on {address}: free it, or change etcd_port or metrics_port"
         _save(self._path, {})  # first, or a power loss could bring back a set that was replaced for being too open
         return PASSED
 

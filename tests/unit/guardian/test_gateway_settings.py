@@ -56,6 +56,7 @@ class Node:
     def __init__(self, directory):
         self.identity = {"id": "food", "data_dir": f"{directory}/data"}
         self.configured, self.has_files, self.now = {}, False, 0.0
+        self.addresses = []
         self.last_in_effect = {}  # also before a restart
         self.start()
 
@@ -79,7 +80,7 @@ class Node:
 
     def iterate(self):
         self.now += module.WRITE_RETRY_S
-        self.settings.begin_if_due([], self.listening == self.settings.in_effect != {}, self.now)
+        self.settings.begin_if_due(self.addresses, self.listening == self.settings.in_effect != {}, self.now)
 
     def listen(self):
         if self.has_files or not self.settings.in_effect.get("etcd_crl"):
@@ -149,6 +150,24 @@ def test_a_set_is_not_good_before_a_gateway_has_listened_with_it(tmp_path):
     node.configured = INVALID[0]
     node.start()
     assert not node.settings.in_effect and "'certificat'" in node.settings.condition.text
+
+
+@pytest.mark.usefixtures("without_processes")
+@pytest.mark.parametrize(
+    ("before", "after", "is_applied"),
+    [(OPEN, AUTO, False), ({"metrics_port": "2381"}, OPEN, True), (OPEN, {"metrics_port": "2379"}, False)],
+    ids=str,
+)
+def test_a_set_needs_its_ports_only_where_it_listens(tmp_path, monkeypatch, before, after, is_applied):
+    """Another server has the port on the node's address, where the etcd port is open only with TLS."""
+    node = Node(tmp_path)
+    monkeypatch.setattr(module, "check_gateway", node.check_gateway)
+    monkeypatch.setattr(module, "_is_in_use", lambda *place: place == ("10.0.0.1", 2379))
+    node.addresses = ["127.0.0.1", "10.0.0.1"]
+    for node.configured in (before, after):
+        node.reload()
+        node.settle()
+    assert (node.settings.in_effect == node.wanted) == (not node.settings.condition) == is_applied
 
 
 @pytest.mark.parametrize("given", INVALID, ids=str)
