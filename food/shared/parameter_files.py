@@ -25,6 +25,8 @@ GATEWAY_SET = (*GATEWAY, "plaintext")  # which together decide whom the gateway 
 PERSISTED_PARAMETERS = tuple(name for name in RELOADABLE if name not in GATEWAY_SET)
 PERSISTED_CONFIG = tuple(name for name in CONFIG_PARAMETERS if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
+# compat: 0.11 reads "config", and would replace an invalid value of the gateway by its default, which may admit more.
+CONFIG_WITH_INVALID_GATEWAY = "config_with_invalid_gateway"
 
 
 def read_config_file(path: str | None) -> dict[str, object]:
@@ -44,7 +46,7 @@ class LastGoodValues:
         self.path = f"{str(_location(given)['data_dir']).rstrip('/')}.parameters"
         self.gateway_path = self.path.removesuffix("parameters") + "gateway"
         saved = read_json(self.path)
-        config = saved.get("config")
+        config = saved.get("config", saved.get(CONFIG_WITH_INVALID_GATEWAY))
         self._last_good_values = valid_values(saved, PERSISTED_PARAMETERS)
         # None if no last good content is known.
         self._last_good_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
@@ -104,7 +106,7 @@ def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str,
     """
     values: dict[str, Value] = {}
     for name in names:
-        if name in saved:
+        if saved.get(name, "") != "":  # an empty value is unset
             try:
                 value, parameter = saved[name], BY_NAME[name]
                 values[name] = parameter.default if value is None else parameter.check(name, value)

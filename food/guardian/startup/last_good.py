@@ -25,6 +25,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.startup.preflight import read_secret
 from food.shared.files.durable import replace_file
 from food.shared.parameter_files import (
+    CONFIG_WITH_INVALID_GATEWAY,
     PERSISTED_CONFIG,
     PERSISTED_PARAMETERS,
     LastGoodValues,
@@ -151,7 +152,8 @@ class LastGoodParameters(LastGoodValues):
         config = valid_values(self._config, PERSISTED_CONFIG)
         if self._writer.is_running or now < self._retry_at or (values, config) == self._last_saved:
             return
-        if self._writer.start(lambda: write_json(self.path, {**values, "config": config})):
+        config_field = CONFIG_WITH_INVALID_GATEWAY if UNKNOWN_PATH in config.values() else "config"
+        if self._writer.start(lambda: write_json(self.path, {**values, config_field: config})):
             self._last_good_values, self._last_good_config = values, config
             self._last_saved = values, config
 

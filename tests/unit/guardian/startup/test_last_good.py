@@ -14,7 +14,7 @@ from support.fake_cli import write_secret
 
 from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, write_json
 from food.shared.parameter_files import read_json
-from food.shared.parameters import InvalidParameter
+from food.shared.parameters import GATEWAY_ERROR, InvalidParameter
 from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 
 
@@ -163,6 +163,19 @@ def test_a_single_reloadable_value_of_the_configuration_file_is_replaced_by_itse
     effective = LastGoodParameters(arguments).load_and_resolve(arguments)
     assert (effective.parameters["port"], effective.parameters["watchdog_ms"]) == (10005, 2000)
     assert effective.warnings[0].endswith("watchdog_ms=2000") and len(effective.warnings) == 1
+
+
+@pytest.mark.parametrize(("value", "is_valid"), [("certificat", False), ("", True)])
+def test_a_lost_configuration_file_has_the_gateway_that_it_had(directory: Path, value: str, is_valid: bool) -> None:
+    (directory / "data").mkdir()
+    (directory / "data" / "food.db").touch()
+    configured(directory, f'port = 10002\netcd_port = 2379\netcd_local = "{value}"\n')
+    assert keep(directory, config=f"{directory}/food.toml") == ""
+    arguments = configured(directory, None)
+    found = LastGoodParameters(arguments).load_and_resolve(arguments).parameters
+    assert (found["port"], bool(found["etcd_port"]), GATEWAY_ERROR not in found) == (10002, is_valid, is_valid)
+    # 0.11.0 would take this content without its invalid value, and so open the port with the default for that.
+    assert ("config" in read_json(f"{directory}/data.parameters")) == is_valid
 
 
 def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory: Path) -> None:
