@@ -14,9 +14,11 @@ from support.foodctl import Foodctl
 from support.marks import only_long, only_release
 from support.misconfigurations import CASES, facts_of, recorded
 
+from food import PREVIOUS_RELEASE, __version__
 from food.client.errors import Unavailable
 from food.foodctl.doctor.checks import fenced_leases
 from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.facts import gather
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.setup import command, draft, witness
 from food.pacemaker import cli
@@ -240,6 +242,16 @@ def test_a_failed_start_is_refused_with_the_command_that_corrects_its_parameter(
     error = cluster.setup("--yes", "--allow-restart", "port=10010", code=REFUSED).json()["error"]
     assert "pcs resource update food port=10010" in error
     assert "crm_resource --wait && crm_resource --cleanup --resource food --node n2" in error
+
+
+def test_automatic_certificates_wait_for_the_end_of_an_upgrade(cluster, monkeypatch):
+    """The previous release does not start with them."""
+    cluster.load(recorded("the recipe for three nodes"))
+    versions = {"n1": __version__, "n2": PREVIOUS_RELEASE, "n3": __version__}
+    monkeypatch.setattr(gather, "ask_daemons", lambda one, _: FoodResource(one, versions, [*versions], primary="n1"))
+    words = "--yes", "--allow-restart", "etcd_port=2379", "etcd_cert=auto"
+    assert f"n2 runs food {PREVIOUS_RELEASE}" in cluster.setup(*words, code=REFUSED).json()["error"]
+    assert not cluster.resource().parameters
 
 
 def test_a_shadow_cib_is_refused(cluster, monkeypatch, tmp_path):

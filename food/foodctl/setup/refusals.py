@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from food import PREVIOUS_RELEASE
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.doctor.checks.run import run_checks
@@ -12,8 +13,9 @@ from food.foodctl.setup.plan import Plan
 from food.pacemaker import instances
 from food.pacemaker.checks.finding import DANGER, Finding
 from food.pacemaker.facts import locations
-from food.pacemaker.facts.model import Facts
-from food.pacemaker.parameters import resolve
+from food.pacemaker.facts.model import Facts, FoodResource
+from food.pacemaker.parameters import parameters_of, resolve
+from food.shared.parameters import AUTO
 
 
 class Unsafe(Refused):
@@ -29,6 +31,17 @@ def check_quorum(facts: Facts) -> None:
     """Raise Unavailable without a DC or without quorum: this node's CIB may then not be the one that prevails."""
     if cause := causes.no_quorum(facts) if instances.has_dc(facts.cib) else Code.PACEMAKER_STARTING():
         raise Unavailable(f"nothing was changed: {cause}. Then run this command again")
+
+
+def check_releases(planned: FoodResource, running: FoodResource | None) -> None:  # compat: 0.11
+    """Raise Refused if a node runs a release that would not start with the planned parameters."""
+    if not running or parameters_of(planned.resource).get("etcd_cert") != AUTO:
+        return
+    if outdated := [node for node, version in running.versions.items() if version == PREVIOUS_RELEASE]:
+        raise Refused(
+            f"nothing was changed: {min(outdated)} runs food {PREVIOUS_RELEASE}, which does not start with "
+            f"etcd_cert={AUTO}. Finish the upgrade first (handbook/guides/upgrade.md)"
+        )
 
 
 def check_plan(plan: Plan, *, creates: bool) -> None:
