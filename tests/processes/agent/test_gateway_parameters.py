@@ -7,6 +7,7 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -144,3 +145,20 @@ def test_a_set_takes_effect_once_its_port_is_free_and_its_files_exist(node):
     assert node.report()["expiries"]
     reload(node, **PLAIN)
     eventually("no certificate is watched any more", lambda: not node.report().get("expiries"))
+
+
+@only_long
+def test_a_certificate_for_other_names_and_an_expiring_client_are_reported(node, monkeypatch):
+    monkeypatch.setattr("food.shared.security.authority.NOT_AFTER", datetime.now(UTC) + timedelta(days=2))
+    secret = node.environment["OCF_RESKEY_key_file"]
+    authority = Authority(Path(secret).read_bytes(), "food")  # stands for an operator's own
+    issued, own, ca = authority.issue_node(["other.example"]), node.directory / "node.pem", node.directory / "ca.pem"
+    own.write_bytes(issued.certificate + issued.key)
+    ca.write_bytes(authority.pem())
+    files = PLAIN | {"etcd_local": "certificate", "etcd_cert": str(own), "etcd_key": str(own), "etcd_ca": str(ca)}
+    node.up(**parameters(**files))
+    eventually("TLS", lambda: serves_tls(node, secret, "other.example"))
+    wait_for(node, Code.CLIENT_CERTIFICATE_DUE, "billing")
+    wait_for(node, Code.CERTIFICATE_LACKS_NODE, "etcd_hosts")
+    reload(node, **files, etcd_hosts="other.example")
+    eventually("the remedy has worked", lambda: not node.conditions(Code.CERTIFICATE_LACKS_NODE))
