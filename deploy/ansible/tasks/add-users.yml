@@ -41,6 +41,14 @@
   loop: "{{ added | product(['ca.pem', 'cert.pem', 'key.pem']) | list }}"
   no_log: true  # with -vvv, Ansible would print the keys
 
+- name: Keep each key private, also in a copy
+  delegate_to: localhost
+  become: false
+  ansible.builtin.file:
+    path: "{{ food_credentials }}/{{ item }}/key.pem"
+    mode: "0600"
+  loop: "{{ food_added.results | select('changed') | map(attribute='item.key') | list }}"
+
 - name: Delete the node's copy of the credentials
   ansible.builtin.file:
     path: "{{ food_credentials_on_node }}"
