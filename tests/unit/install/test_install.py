@@ -236,3 +236,9 @@ def test_invalid_arguments_and_non_root_users_are_refused(words, monkeypatch, ca
             main(words)
     else:
         assert (main(words), capsys.readouterr().err) == (1, "food install: this command must be run as root\n")
+
+
+def test_no_pattern_matches_the_bytecode_that_pip_writes_beside_a_script():
+    scripts = [path for pattern in files.PACKAGE_DATA for path in ROOT.glob(pattern) if path.suffix == ".py"]
+    caches = {script.parent / "__pycache__" for script in scripts}
+    assert caches and not [pattern for pattern in files.PACKAGE_DATA for cache in caches if cache.match(pattern)]
