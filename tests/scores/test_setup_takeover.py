@@ -535,7 +535,7 @@ def test_a_quorum_device_needs_the_heuristic_instead_of_the_gate(cluster):
     cluster.load(new_cib())
     cluster.quorum = {"device.model": "net"}
     command = f"{fence_gate.PROGRAM} heuristic food 10"
-    assert command in (ROOT / "deploy/handbook/guides/members.md").read_text()
+    assert command in (ROOT / "deploy/handbook/guides/layouts.md").read_text()
     assert command in cluster.setup("--yes", WITNESS, TAKEOVER, code=REFUSED).json()["error"]
     cluster.quorum |= {"device.heuristics.mode": "sync", "device.heuristics.exec_food": command}
     cluster.setup("--yes", WITNESS, TAKEOVER)
