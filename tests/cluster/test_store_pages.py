@@ -47,11 +47,11 @@ def type_step(cluster: Cluster, step: str, answer: str = "") -> str:
     return "".join(cluster.lab.run(node, argv, input=answer, timeout_s=120).stdout for node in nodes)
 
 
-def back_up_and_change(cluster: Cluster) -> None:
+def back_up_and_change(cluster: Cluster, options: str = "") -> None:
     cluster.settle()
     cluster.empty_store()
     cluster.sh("n1", f"rm -f {HOME}/food.backup; foodctl put lamp saved; foodctl put bell saved")
-    cluster.sh("n1", f"foodctl backup {HOME}/food.backup; foodctl put lamp later; foodctl put new later")
+    cluster.sh("n1", f"foodctl backup {options} {HOME}/food.backup; foodctl put lamp later; foodctl put new later")
 
 
 def values(cluster: Cluster) -> list[str]:
@@ -88,7 +88,8 @@ def test_mistake_is_undone_from_the_history_and_from_a_backup(pair: Cluster) -> 
 
 
 def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> None:
-    *_, stop, move, start = steps("backup.md", "Restore into an older version")
+    """Move the stores away, and restore the backup: into this version, or into the older one that `installer` has."""
+    _, _, stop, move, start, bootstrap, restore, _ = steps("../reference/changelog.md", "Restore into an older version")
     type_step(pair, stop)
     type_step(pair, move)
     for node in pair.hosts if installer else ():
@@ -96,10 +97,12 @@ def restore_into_new_stores(pair: Cluster, installer: Path | None = None) -> Non
     type_step(pair, start)
     for node in pair.hosts:
         pair.wait_state(node, Code.ALL_STORES_LOST)
-    bootstrap, restore = steps("backup.md", "Restore after all disks are lost")[3:5]
-    type_step(pair, bootstrap)
-    pair.wait_primary_not()
-    type_step(pair, restore)
+    if installer:
+        type_step(pair, bootstrap)
+        pair.wait_primary_not()
+        type_step(pair, restore.replace("FILE", f"{HOME}/food.backup"))
+    else:
+        type_step(pair, steps("backup.md", "Restore after all disks are lost")[3], "y\n")
     assert values(pair) == ["saved", "saved", ""]
 
 
@@ -138,13 +141,9 @@ def test_a_pair_with_a_witness_is_restored_into_new_stores_and_then_into_the_rel
         pair.foodctl("setup", "--yes", f"witness={witness.FILE}", "fenced_leases=/service/", code=0)
         back_up_and_change(pair)
         restore_into_new_stores(pair)
-        pair.wait_state("n1", Code.WITNESS_RECORD_LOST)
-        pair.foodctl("check", code=1)
-        witness.add_cluster(pair.lab, "restored")
-        pair.foodctl("setup", "--yes", f"witness={witness.FILE}", code=0)
-        pair.foodctl("check", code=0)
+        pair.wait(lambda: pair.foodctl("check").code == 0, "a good check")
 
-        back_up_and_change(pair)
+        back_up_and_change(pair, "--format etcd")
         older = checkout(PREVIOUS, readable_path / "older")
         for node in pair.hosts:
             pair.sh(node, f"rm -r {DATA}.old")
