@@ -1,6 +1,5 @@
 # Variables for Ansible's `ha_cluster` system role with crmsh: food's clone and the cluster's settings. Use them
-# with ha-cluster-common.yml, as ../handbook/guides/install.md#install-with-ansible describes. Add your own resources
-# and properties.
+# with ha-cluster-common.yml, whose head has the steps. Add your own resources and properties.
 ha_cluster_resource_primitives:
   - id: food
     agent: ocf:food:food
