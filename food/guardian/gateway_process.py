@@ -250,6 +250,8 @@ class GatewayProcess:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
                         self.cert_expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
+                        if self._has_loaded_certificates:  # they were renewed. A warning that still applies is repeated
+                            self._warning_until = 0.0
                         self._has_loaded_certificates = True
                     continue
                 if line.startswith((NEAR_LIMITS_PREFIX, CERTIFICATES_PREFIX)):

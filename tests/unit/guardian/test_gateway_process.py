@@ -60,6 +60,28 @@ def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
         os.waitpid(gateway.pid, 0)
 
 
+@pytest.mark.parametrize(
+    ("lines", "warning"),
+    [
+        (["expires: {}", "trouble: expired", "expires: {}"], ""),
+        (["expires: {}", "trouble: expired", "expires: {}", "trouble: the CA too"], "the CA too"),
+        (["trouble: old kernel", "expires: {}"], "old kernel"),
+    ],
+    ids=["renewed", "partly renewed", "first load"],
+)
+def test_renewed_certificates_end_a_warning_that_is_not_repeated(lines: list[str], warning: str) -> None:
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
+    command = ["/bin/sh", "-c", 'printf "%s\\n" "$@" >&2; exec sleep 3600', "-", *lines, NOTICE_PREFIX + LISTENING]
+    gateway.reconcile(command, 1.0)
+    try:
+        eventually("it listens", lambda: gateway.reconcile(command, 2.0) or not gateway.is_starting)
+        gateway.reconcile(command, 3.0)
+        assert gateway.condition == (Code.GATEWAY_DEGRADED(detail=warning) if warning else None)
+    finally:
+        os.kill(gateway.pid, signal.SIGKILL)
+        os.waitpid(gateway.pid, 0)
+
+
 def test_near_limit_is_shown_while_it_is_repeated_and_is_no_fault_of_the_gateway() -> None:
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     line = NEAR_LIMITS_PREFIX + '{"ETCD_CONNECTIONS": 1500, "OF_A_NEWER_VERSION": 1}'
