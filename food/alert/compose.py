@@ -184,7 +184,7 @@ def _effects(view: View) -> list[str]:
 def _advice(view: View) -> Advice:
     if view.writer and all(node.health == "ok" for node in view.nodes.values() if node.health):
         return Advice("No node reports a problem now. To see what has happened:", "history")
-    return Advice("Follow the remedies in the nodes' states below. For more, run this as root on a node:", "doctor")
+    return Advice("The nodes' states below may have a remedy. For a full diagnosis, run as root on a node:", "doctor")
 
 
 def _event_fields(event: Event) -> list[tuple[str, str]]:
