@@ -150,7 +150,11 @@ class Witness:
 
     def _is_outdated(self, members: MemberList) -> bool:
         """Return whether the record shows a membership or a committed entry that this member lacks (T15, T16)."""
-        return _is_ahead(self._own_record(members), members.number, self._local.log.last.index)
+        records = [self._own_record(members)]
+        # If a change of the witness has committed without this member's knowledge, only the new witness shows that.
+        if self._next and self._next.record and self._next.record.cluster == members.cluster:
+            records.append(self._next.record)
+        return any(_is_ahead(record, members.number, self._local.log.last.index) for record in records)
 
     def on_poll_reply(self, sender: Member, reply: PollReply) -> None:
         """Record what a peer has renounced, and whether the record is ahead of both members."""
@@ -485,7 +489,8 @@ class Witness:
         """Record the result of the call in progress, and ignore a reply to any other call."""
         if self._next and reply.number == self._next.call_number:
             self._next.error = reply.error
-            self._next.record = parse_record(reply.record)
+            if not reply.error:
+                self._next.record = parse_record(reply.record)
             return
         if self._call is None or reply.number != self._call.number:
             return

@@ -326,6 +326,34 @@ def test_a_half_made_change_leaves_the_failover(new, changed, survivor, lost, is
     assert sim.invariants.members.witness == "w1" and sim.record().claimant_node == survivor
 
 
+def test_a_disk_from_before_a_change_does_not_go_on_alone_with_the_former_witness():
+    sim, restored = witnessed_pair(), witnessed_pair()  # the second stands for a snapshot of the first
+    sim.set_parameter(sim.witnesses.add())
+    sim.run(1_500)
+    assert try_to_write_alone(sim, "n1", "n2") and sim.invariants.members.witness == "w2"
+    restored.witnesses = sim.witnesses
+    restored.set_parameter("w2")
+    cut_power(restored, "n2")
+    assert not try_to_write_alone(restored, "n2", "n1")
+
+
+def test_a_backup_that_has_missed_the_commit_of_a_change_does_not_take_its_peer_for_lost():
+    sim = witnessed_pair()
+    sim.set_parameter(sim.witnesses.add())
+    while not sim.replica("n1").local.members_pending:
+        sim.flow()
+        sim.tick()
+    sim.flow()
+    assert try_to_write_alone(sim, "n1", "n2")
+    sim.run(NOTICE_MS, "n2")
+    backup = sim.replica("n2")
+    assert backup.local.members_pending and sim.invariants.members.witness == "w2"
+    last_read = [call for name, call in sim.calls if (name, call.witness) == ("n2", "w2")][-1]
+    backup.witness.on_reply(WitnessReply(last_read.number, error="unreachable"))  # it must not forget the record
+    activity = backup.witness.activity(sim.now)
+    assert not activity.own_number and not activity.can_survive_peer
+
+
 def test_the_next_witness_is_offered_only_once_it_has_answered():
     sim = witnessed_pair()
     sim.cut_from_witness = {"n2"}
