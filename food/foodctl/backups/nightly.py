@@ -2,7 +2,7 @@
 
 Invariant: these backups take at most a tenth of their file system, and no more than they leave free for a store on it.
 Only those that a restore may depend on stay beyond that: the newest of each node and cluster, and the newest from
-before a loss of keys.
+before each loss of more than half of the keys.
 
 Stored format: the directory of the nightly backups, `/var/backups/food-nightly`.
 """
@@ -51,8 +51,12 @@ def make_room(directory: Path) -> int:
     for series in {found["series"] for path in directory.iterdir() if (found := FILE_NAME.fullmatch(path.name))}:
         files = files_of_series(directory, series)
         sizes |= {path: path.stat().st_size for path, _ in files}
-        fuller = [path for path, keys in files if keys > SHRUNK_TO * files[0][1]]
-        expendable += [path for path, _ in files[1:] if path not in fuller[:1]]
+        spared_keys = -1  # of the last file that was spared, so the newest always is
+        for path, keys in files:
+            if keys > SHRUNK_TO * spared_keys:
+                spared_keys = keys
+            else:
+                expendable.append(path)
     disk = shutil.disk_usage(directory)
     used_bytes = sum(sizes.values())
     allowed_bytes = min(disk.total // FILE_SYSTEM_PART, (used_bytes + disk.free) // 2)

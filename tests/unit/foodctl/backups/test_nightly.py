@@ -153,6 +153,17 @@ def test_a_lack_of_space_spares_the_last_backup_of_lost_keys_and_of_a_former_clu
         assert night() | emptied | full == node.files
 
 
+def test_a_second_loss_of_keys_does_not_cost_the_backup_from_before_the_first(node, night, cluster):
+    spared = night()
+    with Client(cluster.endpoints) as client, mock.patch("shutil.disk_usage") as usage:
+        usage.return_value = SimpleNamespace(total=1, free=1)
+        for lost in ("ab", "c"):
+            for key in lost:
+                client.delete(key)
+            spared |= night()
+    assert node.files == spared
+
+
 def test_a_backup_does_not_fill_the_disk_of_the_cib(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_space, "_local_data_directories", lambda: ["/proc"])
     monkeypatch.setattr(disk_space, "PACEMAKER_CIB", str(tmp_path / "cib.xml"))
@@ -188,9 +199,14 @@ def end_own_schedule(node):
 
 def schedule_own(node):
     node.enable("food-backup@food.timer", 0)
+    end_own_schedule(node)  # from then on, the cluster's record has the alarm
 
 
-@pytest.mark.parametrize("change", [restart_food, enable_now, end_own_schedule])
+def enable_own_timer_without_starting_it(node):
+    node.enable("food-backup@food.timer", time.time())
+
+
+@pytest.mark.parametrize("change", [restart_food, enable_now, end_own_schedule, enable_own_timer_without_starting_it])
 def test_a_backup_is_overdue_only_after_a_night_in_which_it_could_run(node, change):
     assert "overdue" in node.warning()
     change(node)
