@@ -66,7 +66,11 @@ def close_descriptors(first: int) -> None:
 
 
 def set_oom_score(score: int) -> None:
-    """Set this process's oom_score_adj, ignoring errors. OOM_NEVER exempts it from the OOM killer."""
+    """Set this process's oom_score_adj, ignoring errors. OOM_NEVER exempts it from the OOM killer.
+
+    If memory runs out, the kernel kills the gateway first, and then the daemon. It spares the guardian, which has
+    Pacemaker promote another node. In a container without CAP_SYS_RESOURCE, the guardian may be killed too.
+    """
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # only root may lower it
         file.write(str(score))
 
