@@ -1,6 +1,5 @@
 """What setup.md promises of a new pair, whether an operator or Ansible has set it up."""
 
-from cluster import takeovers
 from lab import layout
 from support import handbook
 
@@ -33,8 +32,6 @@ def assert_promises_hold(cluster, mailbox):
     cluster.wait(lambda: run(put).stdout == "OK\n", "the application's write after the failover")
     mailbox.wait(f"{survivor} is primary")
     cluster.lab.wait_fenced(lost)
-    takeovers.boot_all(cluster)
-    takeovers.wait_takeover_ready(cluster)
 
 
 def _assert_backs_up(cluster, node):

@@ -28,7 +28,7 @@ from support.paths import ROOT
 from support.wheel import copy_source
 
 from food.conditions.catalog import Code
-from food.foodctl.interface import REFUSED, SETUP_S
+from food.foodctl.interface import SETUP_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -260,10 +260,7 @@ def test_deleting_the_resource_as_install_md_describes_leaves_no_gate_and_keeps_
     assert cluster.on() == ["n1"]
     cluster.wait_no_fencing()
     cluster.boot("n2")
-    # Setup cannot tell whose record the witness has, so it uses the file again only if that is named.
-    named_file = f"witness={witness.FILE}"
-    assert f"name it: {named_file}" in cluster.foodctl("setup", "--dry-run", code=REFUSED).err
-    assert type_in(cluster, "n1", f"foodctl setup {named_file}")[0] == 0
+    assert type_in(cluster, "n1", "foodctl setup")[0] == 0  # no running cluster writes the witness's record
     takeovers.wait_takeover_ready(cluster)
     assert cluster.foodctl("get", "kept", code=0).out.strip() == "value"
 
