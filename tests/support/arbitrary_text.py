@@ -31,7 +31,7 @@ def is_printable_ascii(text: str) -> bool:
 def attributes_for(text: str) -> dict[str, str]:
     """Return the node attributes that a guardian would set if the daemon's state, will and last failure had `text`."""
     reconciler, files = mock.Mock(), mock.Mock(last_failure=f"killed; {text}")
-    unused = {"reload": None, "parameters_differ": None, "log": None}
+    unused = {"reload": None, "parameters_differ": None, "log": None, "set_witness_in_use": None}
     link = DaemonLink(None, reconciler, files, None, None, Instance("food", "n1"), instance_id="food", **unused)
     packet = {"order": 1, "attributes": {"food-state": f"in sync; {text}"}, "will": {"food-ended": f"a, start {text}"}}
     link.handle_packet(json.dumps(packet).encode(), 0.0)

@@ -46,7 +46,7 @@ OWN_EXAMPLES = {
 }
 SCHEDULED_BACKUP = ["backup", "--keep", "2", "--overdue-h", "26", "."]
 NEEDS_PACEMAKER = {"setup", "doctor", "switchover", "restart", "reinit", "drill"}  # before it asks a daemon
-WITHOUT_STORE = {"check-backup"}
+WITHOUT_STORE = {"check-backup", "witness"}
 
 
 def leaves(top):

@@ -146,7 +146,8 @@ class GuardianUnderTest:
 
     def __init__(self):
         self.sent, self.reconciler = [], Reconciler(0.0, 1500, Instance("food", "n1"), external=False)
-        daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "parameters_differ", "log"))
+        daemon = SimpleNamespace(send=self.sent.append)
+        unused = dict.fromkeys(("reload", "parameters_differ", "log", "set_witness_in_use"))
         self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, instance_id="", **unused)
         self.link.addresses = {"n1": "10.0.0.1"}
 

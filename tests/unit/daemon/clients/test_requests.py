@@ -220,7 +220,7 @@ def daemon_with_100_requests(node: Node, beats: list[int]) -> Daemon:
         _client_requests=node.requests,
         _control_sources=set(),
         _needs_upkeep=False,
-        _witness=SimpleNamespace(descriptor=None),
+        _witness=SimpleNamespace(descriptors=()),
         _handled=0,
         _clock=Clock(),
         _keepalive=Keepalive(),
