@@ -4,7 +4,8 @@ Invariant: the daemon is told that there is no witness only if the parameter is 
 witness when both nodes say so.
 
 The file of the witness that the membership uses is copied, and that copy is *kept* until the membership names another
-witness or none (protocol.md, T19). So a pair can fail over while its nodes have different files, even after a restart.
+witness or none (protocol.md, T19). So a pair can fail over while its nodes have different files, also once a node has
+restarted and heard from its peer.
 
 The host's last addresses are saved beside the data directory. Otherwise, a node that starts during an outage of DNS
 would have no witness, and so no failover. An outdated address does no harm, because the witness must prove its key.

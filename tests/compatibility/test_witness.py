@@ -13,8 +13,10 @@ from support.witness import Caller, WitnessHost
 from food.conditions.catalog import Code
 from food.core.environment import Environment
 from food.core.raft.divergence import Divergence
+from food.core.raft.peers import Peers
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
+from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.witness import Witness
 from food.daemon.storage.store import Store
 from food.shared.security.witness_file import read_witness_file
@@ -88,7 +90,8 @@ def test_store_remembers_its_renunciation_its_closed_record_and_its_divergence(t
         environment = Environment(("n1", "n2"), 1_500, log_version=LOG_VERSION, witness=witness_id)
         local = ReplicaState(store.recovered, "test", environment)
     assert local.committed_members.witness == witness_id and local.committed_members.replaces
-    assert Witness(local).renounced_number == expected["renounced"]
-    assert Witness(local).problem() is None  # and not that the record is still open to n1
+    witness = Witness(local, Pair(local, Peers(local)))
+    assert witness.renounced_number == expected["renounced"]
+    assert witness.problem() is None  # and not that the record is still open to n1
     assert [*local.recorded_divergence] == expected["diverged"]
     assert Divergence(local, 0).reason.code is Code.DIVERGED_EARLIER

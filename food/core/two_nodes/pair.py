@@ -137,6 +137,11 @@ class Pair:
             return peer
         return None
 
+    @property
+    def has_been_paired(self) -> bool:
+        """Whether this process was paired, on any membership, since its start and since it last counted as down."""
+        return self._paired is not None
+
     def silent_peer(self, now_ms: int) -> Peer | None:
         """Return the paired peer if it has not replied for SILENT_MS, else None."""
         peer = self.paired_peer()

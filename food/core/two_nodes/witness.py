@@ -15,6 +15,7 @@ from food.core.raft.local_metadata import MembershipId
 from food.core.raft.messages import Goodbye, Member, MemberList, PollReply
 from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import Result
+from food.core.two_nodes.pair import Pair
 from food.core.two_nodes.record_history import READ_GAP_MS, RecordActivity, RecordHistory, parse_record
 from food.shared.wire.roles import Role
 from food.shared.wire.witness import (
@@ -50,13 +51,14 @@ class NextWitness:
 class Witness:
     """This member's knowledge of its cluster's record at the witness, and of renunciations."""
 
-    def __init__(self, local: ReplicaState):
+    def __init__(self, local: ReplicaState, pair: Pair):
         """Start without any knowledge of the record, which is the cluster's register at the witness.
 
         To *claim* a membership is to record there the sole right to continue alone from it. To *renounce* it is to
         promise the peer never to do so.
         """
         self._local = local
+        self._pair = pair
         self._id = NO_WITNESS  # the witness that the next five attributes describe
         self._record: Record | None = None  # as last seen; None until then, and if it is missing or malformed
         self._revision = 0  # of that record, for the next compare-and-set
@@ -127,8 +129,6 @@ class Witness:
 
         Its disk may be an older copy, or a survivor may have abandoned it. An unreachable witness is no obstacle.
         """
-        if self._local.environment.witness != members.witness:
-            return None  # a new witness file is the remedy for a record that is foreign or ahead
         if not members.away or not members.witness or self._id != members.witness:
             return None
         if self._error is None or (self._record and _is_foreign(self._record, members)):
@@ -273,6 +273,8 @@ class Witness:
         environment = self._local.environment
         if environment.kept_witness in (NO_WITNESS, environment.witness):
             return environment.witness
+        if not self._pair.has_been_paired:
+            return environment.witness  # its disk may be from before a change, which the kept witness never shows
         members = self._consulting_members()
         return members.witness if members and members.witness == environment.kept_witness else environment.witness
 

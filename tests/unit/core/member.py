@@ -37,7 +37,7 @@ class LocalMember:
         self.now = 1_000
         self.peers = Peers(self.local)
         self.pair = Pair(self.local, self.peers)
-        self.witness = Witness(self.local)
+        self.witness = Witness(self.local, self.pair)
         self.survivor = Survivor(self.local, self.peers, self.pair, self.witness)
         self.needs = {"wants_claim": False, "is_serving": False, "is_takeover": False}
 

@@ -322,19 +322,59 @@ def test_a_half_made_change_leaves_the_failover(new, changed, survivor, lost, is
     assert (Code.WITNESS_RECORD_LOST if new == "missing" else Code.WITNESS_DIFFERS) in codes(sim, changed)
     if is_power_cut:
         cut_power(sim, survivor)
+    if is_power_cut and survivor == changed:  # it must hear from its peer that the change has not committed
+        sim.start(lost)
+        sim.run(1_000)
+        sim.show_running(survivor, lost)
     assert try_to_write_alone(sim, survivor, lost)
     assert sim.invariants.members.witness == "w1" and sim.record().claimant_node == survivor
 
 
-def test_a_disk_from_before_a_change_does_not_go_on_alone_with_the_former_witness():
-    sim, restored = witnessed_pair(), witnessed_pair()  # the second stands for a snapshot of the first
-    sim.set_parameter(sim.witnesses.add())
+@plain_cases(2)
+@pytest.mark.parametrize("misses_the_change", [False, True])
+@pytest.mark.parametrize("restored", ["n2", "n1"])
+@pytest.mark.parametrize("new", [NO_WITNESS, "w2"])
+@pytest.mark.parametrize("has_new_file", [False, True])
+def test_a_disk_from_before_a_change_does_not_go_on_alone_with_the_former_witness(
+    new, has_new_file, restored, misses_the_change
+):
+    sim = witnessed_pair()
+    peer = "n1" if restored == "n2" else "n2"
+    sim.node(restored).image = sim.node(restored).disk.copy()
+    former = {"w1": sim.witnesses.records["w1"]}
+    if misses_the_change:  # so nobody can tell the former witness of it
+        sim.witnesses.records.clear()
+    sim.witnesses.add()
+    sim.set_parameter(new)
     sim.run(1_500)
-    assert try_to_write_alone(sim, "n1", "n2") and sim.invariants.members.witness == "w2"
-    restored.witnesses = sim.witnesses
-    restored.set_parameter("w2")
-    cut_power(restored, "n2")
-    assert not try_to_write_alone(restored, "n2", "n1")
+    sim.node(restored).crash()
+    assert try_to_write_alone(sim, peer, restored) and sim.invariants.members.witness == new
+    sim.witnesses.records = former | sim.witnesses.records
+    sim.node(restored).roll_back()
+    sim.kept[restored] = "w1"
+    sim.set_parameter(new if has_new_file else new and UNKNOWN_WITNESS, restored)
+    sim.witnesses.records.pop("w2")
+    cut_power(sim, restored)
+    assert not try_to_write_alone(sim, restored, peer)
+    assert sim.replica(restored).survivor.witness_refusal().code is Code.WITNESS_DIFFERS
+
+
+def test_a_paused_process_keeps_the_former_witness_only_once_its_peer_has_replied():
+    """The pause may be that of a snapshot with the machine's memory."""
+    sim = witnessed_pair()
+    sim.set_parameter(NO_WITNESS, "n2")
+    sim.run(1_000)
+    sim.replica("n2").pair.on_pause(60)
+    assert not try_to_write_alone(sim, "n2", "n1") and not sim.record().claimant
+
+
+def test_a_node_that_starts_alone_during_a_change_serves_once_it_has_the_former_file_again():
+    sim = witnessed_pair()
+    sim.set_parameter(sim.witnesses.add(), "n2")
+    cut_power(sim, "n2")
+    assert not try_to_write_alone(sim, "n2", "n1")
+    sim.set_parameter("w1", "n2")
+    assert try_to_write_alone(sim, "n2", "n1")
 
 
 def test_a_backup_that_has_missed_the_commit_of_a_change_does_not_take_its_peer_for_lost():
