@@ -23,13 +23,13 @@ SECONDS_MAX = 253_402_300_800  # the year 10000: no calendar goes beyond
 
 
 class ScheduleRecord(NamedTuple):
-    """The last scheduled backup of a clone that has succeeded on a node."""
+    """The last scheduled backup of a clone that has succeeded on a node, or the last uploaded one if there is any."""
 
     clone: str
     node: str
     made_s: int  # in Unix time
     overdue_h: int
-    is_uploaded: bool  # this backup or an earlier one
+    is_uploaded: bool
 
     @property
     def property_name(self) -> str:
@@ -56,11 +56,13 @@ class ScheduleRecord(NamedTuple):
     def store(self) -> None:
         """Write the record to the CIB. Raises Unavailable.
 
-        An earlier upload stays on record. Otherwise the first backup on a new machine would hide that it has ended.
+        Only an upload replaces the record of an upload, which thus becomes overdue if a new machine makes none.
         """
-        earlier = " ".join(self._run(name, "--query", "--quiet", "--default=none") for name in (SET, FIRST_SET))
-        record = self._replace(is_uploaded=self.is_uploaded or "uploaded=1" in earlier.split())
-        self._run(SET, "--update", record.format())
+        if not self.is_uploaded:
+            earlier = " ".join(self._run(name, "--query", "--quiet", "--default=none") for name in (SET, FIRST_SET))
+            if "uploaded=1" in earlier.split():
+                return
+        self._run(SET, "--update", self.format())
         self._run(FIRST_SET, "--delete")  # where releases up to 0.10.0 stored it
 
     def _run(self, property_set: str, *options: str) -> str:

@@ -36,7 +36,7 @@ def test_the_backup_record_of_0_10_0_is_read_and_replaced_and_the_advice_deletes
     store_as_0_10_0_did()
     assert records(cib_file) == [RECORD]
     newer = RECORD._replace(made_s=RECORD.made_s + 1)
-    newer._replace(is_uploaded=False).store()
+    newer.store()
     assert records(cib_file) == [newer]
     cli.run("sh", "-c", newer.delete_command)
     assert not records(cib_file)

@@ -132,10 +132,10 @@ def test_an_invalid_record_and_that_of_another_clone_are_ignored(facts_with, cha
 def test_a_backup_without_an_upload_does_not_hide_that_the_uploads_have_ended(monkeypatch, tmp_path):
     path = shutil.copy(ROOT / "tests/scores/2.xml", tmp_path)
     use_cib_file(monkeypatch, path)
-    for is_uploaded, expected in ((False, False), (True, True), (False, True)):
-        ScheduleRecord("food", "n2", MADE_S, 26, is_uploaded).store()
+    for night, (is_uploaded, recorded_night) in enumerate([(False, 0), (True, 1), (False, 1), (False, 1), (True, 4)]):
+        ScheduleRecord("food", "n2", MADE_S + night, 26, is_uploaded).store()
         [record] = read_schedule_records(Cib(ElementTree.parse(path).getroot()), "food")
-        assert record.is_uploaded == expected
+        assert (record.made_s, record.is_uploaded) == (MADE_S + recorded_night, night > 0)
 
 
 def test_each_need_names_a_finding_or_a_condition():
