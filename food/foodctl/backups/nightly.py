@@ -13,16 +13,20 @@ import argparse
 import glob
 import re
 import shutil
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
-from food.client.endpoints import RUN_DIR, is_listening
+from food.client.endpoints import RUN_DIR, STORE_LOCATION_FILE, is_listening
 from food.client.errors import FoodError
+from food.foodctl.backups.alarm import local_clones
 from food.foodctl.backups.rotation import SHRUNK_TO, do_rotating_backup, files_of_series
 from food.foodctl.interface import REFUSED
 from food.foodctl.messages import warn
 from food.shared.files.backup_status import NIGHTLY_OVERDUE_H, has_own_schedule
 
 FILE_SYSTEM_PART = 10
+POLL_S = 1.0
 FILE_NAME = re.compile(r"(?P<series>.*-)\d{8}T\d{6}Z-\w+\.backup")
 
 
@@ -32,16 +36,35 @@ def do_nightly_backups(options: argparse.Namespace) -> int:
     options.is_about_node = True
     options.overdue_h = NIGHTLY_OVERDUE_H
     exit_code = 0
-    for path in sorted(glob.glob(f"{glob.escape(RUN_DIR)}/*/client.sock")):
-        options.id = Path(path).parent.name
-        if not is_listening(path) or has_own_schedule(options.id):
-            continue
+    for clone in _clones_to_back_up(options.timeout or 0):
+        options.id = clone
         try:
             do_rotating_backup(options, make_room)
         except (FoodError, OSError, ValueError) as error:  # the other clones still need their backups
             warn(f"the backup of {options.id} failed: {error}")
             exit_code = REFUSED
     return exit_code
+
+
+def _clones_to_back_up(wait_s: float) -> Iterator[str]:
+    """Yield each clone without a schedule of its own once it listens. Wait up to `wait_s` for those that have run here.
+
+    After a boot, the timer may make up for a missed night before Pacemaker has started food.
+    """
+    deadline = time.monotonic() + wait_s
+    awaited = {clone for clone in local_clones() if Path(STORE_LOCATION_FILE.format(clone)).exists()}
+    done = set(filter(has_own_schedule, awaited))
+    while True:
+        for path in sorted(glob.glob(f"{glob.escape(RUN_DIR)}/*/client.sock")):
+            clone = Path(path).parent.name
+            if clone not in done and is_listening(path) and not has_own_schedule(clone):
+                done.add(clone)
+                yield clone
+        if awaited <= done or time.monotonic() >= deadline:
+            break
+        time.sleep(POLL_S)
+    for clone in sorted(awaited - done):
+        warn(f"{clone} does not run on this node, so it gets no backup here")
 
 
 def make_room(directory: Path) -> int:

@@ -9,6 +9,7 @@ The check also reads the status file of scheduled backups, because it runs in a 
 
 import contextlib
 import json
+import os
 import time
 from collections.abc import Mapping
 
@@ -16,11 +17,13 @@ from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
+from food.guardian.startup.store_location import location_file
 from food.guardian.startup.validation import read_unit_options
 from food.shared.files.backup_status import judge_backups
 from food.shared.parameters import CONFIG_PARAMETERS, GATEWAY, GATEWAY_ERROR, Value
 
 EVERY_S = 10.0
+CATCH_UP_S = 3600.0  # after a boot, food-backup.timer has made up for a missed night within this time
 
 
 class StartCheck:
@@ -103,8 +106,18 @@ def _with_backup(
 ) -> tuple[list[Condition], int | None]:
     """Return `conditions` with any warning about scheduled backups, and the time of the last one."""
     clone = str(running["id"])
-    is_found_by_timer = running["run_dir"] == f"/run/food/{clone}"
-    warning, made_s = judge_backups(clone, time.time() - uptime_s if is_found_by_timer else None)
+    warning, made_s = judge_backups(clone, _backups_expected_since_s(clone, str(running["run_dir"]), uptime_s))
     if warning:
         conditions = [*conditions, Code.BACKUP_FAILED(detail=warning)]
     return conditions, made_s
+
+
+def _backups_expected_since_s(clone: str, run_dir: str, uptime_s: float) -> float | None:
+    """Return the Unix time from which this node should have made nightly backups, or None for a trial instance."""
+    if not (location_path := location_file(clone, run_dir)):
+        return None
+    if uptime_s > CATCH_UP_S:
+        # That file dates from the first start. By the last one, daily restarts would hide a stopped timer forever.
+        with contextlib.suppress(OSError):
+            return os.stat(location_path).st_mtime
+    return time.time() - uptime_s

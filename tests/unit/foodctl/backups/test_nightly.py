@@ -13,6 +13,7 @@ from food.client.client import Client
 from food.foodctl import disk_space
 from food.foodctl.backups import alarm, directory, nightly, rotation, upload
 from food.foodctl.backups.file import Writer
+from food.guardian.startup import start_check
 from food.pacemaker.schedule_record import ScheduleRecord
 from food.shared.files import backup_status
 
@@ -31,6 +32,8 @@ class Node:
             (root / name).mkdir(parents=True)
         (root / "run/food/client.sock").touch()
         self.enable("food-backup.timer", self.running_since_s)
+        (root / "food.place").touch()
+        os.utime(root / "food.place", (self.running_since_s, self.running_since_s))
 
     def link(self, timer):
         return self.root / "units/timers.target.wants" / timer
@@ -41,7 +44,9 @@ class Node:
 
     def warning(self, after_h=0):
         with mock.patch("time.time", return_value=time.time() + after_h * HOUR_S):
-            return backup_status.judge_backups("food", self.running_since_s)[0]
+            running = {"id": "food", "run_dir": "/run/food/food"}
+            conditions, _ = start_check._with_backup([], running, time.time() - self.running_since_s)
+        return "".join(condition.text for condition in conditions)
 
     @property
     def files(self):
@@ -56,8 +61,11 @@ def node(tmp_path, monkeypatch):
     monkeypatch.setattr(backup_status, "UNIT_DIRECTORY", str(tmp_path / "units"))
     monkeypatch.setattr(backup_status, "SYSTEMD_RUNS", str(tmp_path / "systemd"))
     monkeypatch.setattr(nightly, "RUN_DIR", str(tmp_path / "run"))
+    monkeypatch.setattr(nightly, "STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
+    monkeypatch.setattr(start_check, "location_file", lambda *_: f"{tmp_path}/food.place")
     monkeypatch.setattr(nightly, "is_listening", lambda path: "stopped" not in Path(path).parts)
-    monkeypatch.setattr(alarm, "local_clones", lambda: os.listdir(tmp_path / "run"))
+    for module in (alarm, nightly):
+        monkeypatch.setattr(module, "local_clones", lambda: os.listdir(tmp_path / "run"))
     monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
     monkeypatch.setattr(upload, "UPLOAD_PROGRAM", str(tmp_path / "upload"))
     return Node(tmp_path)
@@ -68,10 +76,10 @@ def night(node, cluster, monkeypatch):
     """Provide a function that runs the timer's command, and returns the new files."""
     monkeypatch.setattr(rotation, "make_client", lambda _: Client(cluster.endpoints))
 
-    def run(code=0):
+    def run(*options, code=0):
         before = node.files
         client.raise_revision(cluster.state.revision + 1)  # makes file names unique within one second
-        Foodctl()("backup", "--nightly", "--keep=14", node.directory, code=code)
+        Foodctl()(*options, "backup", "--nightly", "--keep=14", node.directory, code=code)
         return node.files - before
 
     with Client(cluster.endpoints) as client:
@@ -95,6 +103,25 @@ def test_each_running_clone_without_a_schedule_gets_a_private_backup(node, night
     assert sorted(path.name.partition("-")[0] for path in made) == ["food", "lapsed"]
     assert {path.stat().st_mode & 0o077 for path in (node.directory, *made)} == {0}
     assert not node.warning(25) and "overdue" in node.warning(27)
+
+
+def test_a_run_at_boot_waits_for_food_but_not_beyond_its_timeout(node, night, monkeypatch):
+    add_clones(node, "stopped")
+    (node.root / "stopped.place").touch()
+    (node.root / "run/food/client.sock").unlink()
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+
+    def sleep(seconds):
+        clock.now_s += seconds
+        if clock.now_s > 100:
+            (node.root / "run/food/client.sock").touch()
+
+    clock.sleep = sleep
+    monkeypatch.setattr(nightly, "time", clock)
+    assert [path.name.partition("-")[0] for path in night("--timeout=300")] == ["food"]
+    assert clock.now_s == 300
+    (node.root / "stopped.place").unlink()  # it has never run here
+    assert night("--timeout=300") and clock.now_s == 300
 
 
 def test_a_failure_is_reported_and_does_not_stop_the_other_clones(node, night, monkeypatch):
@@ -176,8 +203,14 @@ def test_a_backup_does_not_fill_the_disk_of_the_cib(tmp_path, monkeypatch):
             disk_space.require_space(str(tmp_path / "file"), 1)
 
 
-def restart_food(node):
+def test_a_restart_delays_the_alarm_only_for_a_run_that_catches_up(node):
     node.running_since_s = time.time()
+    assert not node.warning(0.9) and "overdue" in node.warning(1.1)
+
+
+def first_start(node):
+    node.running_since_s = time.time()
+    (node.root / "food.place").touch()
 
 
 def disable(node):
@@ -206,7 +239,7 @@ def enable_own_timer_without_starting_it(node):
     node.enable("food-backup@food.timer", time.time())
 
 
-@pytest.mark.parametrize("change", [restart_food, enable_now, end_own_schedule, enable_own_timer_without_starting_it])
+@pytest.mark.parametrize("change", [first_start, enable_now, end_own_schedule, enable_own_timer_without_starting_it])
 def test_a_backup_is_overdue_only_after_a_night_in_which_it_could_run(node, change):
     assert "overdue" in node.warning()
     change(node)
