@@ -20,10 +20,9 @@ from collections.abc import Callable, Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import COMMAND_S_MAX, ChildTask
 from food.guardian.processes import Owner
-from food.guardian.startup.last_good import WRITE_RETRY_S, WRITTEN, shortened, write_json
+from food.guardian.startup.last_good import WRITE_RETRY_S, WRITTEN, shortened, write_or_remove_json
 from food.guardian.startup.preflight import StartRefused
 from food.guardian.startup.validation import check_gateway
-from food.shared.files.durable import sync_parent
 from food.shared.net.addresses import is_loopback
 from food.shared.parameter_files import GATEWAY_SET, LastGoodValues
 from food.shared.parameters import AUTO, GATEWAY_ERROR, Value
@@ -121,7 +120,7 @@ class GatewaySettings:
         wanted = self._wanted
         to_save = self._chosen if is_listening or self._chosen == self._saved else {}
         if to_save != self._saved and now >= self._write_at:
-            if self._task.start(lambda: _save(self._path, to_save)):
+            if self._task.start(lambda: write_or_remove_json(self._path, to_save)):
                 self._saved, self._tried = to_save, None
         elif wanted is not None and wanted != self._chosen and now >= self._trial_at:
             self._tried, self._trial_at = wanted, now + TRIAL_EVERY_S
@@ -166,7 +165,8 @@ class GatewaySettings:
         for address, port in sorted(_sockets_of(wanted, addresses) - _sockets_of(self._chosen, addresses)):
             if _is_in_use(address, port):
                 return f"port {port} is in use on {address}: free it, or change etcd_port or metrics_port"
-        _save(self._path, {})  # first, or a power loss could bring back a set that was replaced for being too open
+        # Do this first, or a power loss could bring back a set that was replaced for being too open.
+        write_or_remove_json(self._path, {})
         return PASSED
 
 
@@ -185,16 +185,3 @@ def _is_in_use(address: str, port: int) -> bool:
     except OSError as error:
         return error.errno == errno.EADDRINUSE  # the node need not have a virtual IP at the moment
     return False
-
-
-def _save(path: str, settings: Settings) -> str:
-    """Write the file, or remove it for an empty set. Return WRITTEN, or an error message."""
-    if settings:
-        return write_json(path, settings)
-    try:
-        os.unlink(path)
-        sync_parent(path)
-    except OSError as error:
-        if error.errno != errno.ENOENT:
-            return str(error.strerror)
-    return WRITTEN

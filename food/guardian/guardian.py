@@ -140,9 +140,8 @@ class Guardian:
         self.gateway_argv: list[str] = []  # the last command line for which a certificate was ready
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
         self.reloader = Reload(self.last_good, self.instance_id)
-        copy_path = in_use_path("secret", self.parameters)
         reading = CibReading(self.reconciler.cib_version)
-        self.secret_change = SecretChange(copy_path, self.instance_id, self.instance, reading, self.log)
+        self.secret_change = SecretChange(self.parameters, self.instance, reading, self.log)
         self.drill_watch = DrillWatch(self.instance, CibReading(self.reconciler.cib_version), self.log)
         self.fencing_watch = FencingWatch(self.instance, CibReading(self.reconciler.cib_version), time.monotonic())
         self.activity_watch = ActivityWatch(self.reconciler.quiet, self.poller, self.report_activity, time.monotonic())
@@ -711,7 +710,8 @@ class Guardian:
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.address_error) if nodes.address_error else None
         others = self.reloader.condition, *self.gateway_conditions(), node_list_error, self.bootstrap_record.condition
         watched = self.witness_watch.condition, *self.drill_watch.conditions, *self.fencing_watch.conditions
-        problems = self.secret_change.condition, *others, *watched, self.attribute_condition()
+        secret = self.secret_change.condition, self.secret_change.save_condition
+        problems = *secret, *others, *watched, self.attribute_condition()
         return [*self.parameter_conditions, *filter(None, problems), *self.gateway.warnings]
 
     def gateway_conditions(self) -> list[Condition | None]:

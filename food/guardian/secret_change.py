@@ -16,9 +16,11 @@ from collections.abc import Callable, Collection, Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.controllers.cib_version import CibReading
+from food.guardian.startup.last_good import write_or_remove_json
 from food.guardian.startup.preflight import keys_packet
 from food.pacemaker.tools import EXIT_OK, Argv, Instance, parse_xml_tree, xpath_literal
-from food.shared.secret_in_use import read_copy, replace_copy
+from food.shared.parameter_files import in_use_path, path_beside_data
+from food.shared.secret_in_use import UNSAVED_SUFFIX, read_copy, replace_copy
 from food.shared.security.encryption_keys import read_secret
 
 TYPE_CHECKING = False
@@ -31,6 +33,7 @@ FORCE_ATTRIBUTE = "#{}-force-keys"  # an operator sets it to the new secret's na
 # together, and none takes another for lost.
 SWITCH_DELAY_S = 6.0
 RETRY_S = 0.5  # between two queries, and two attempts to save
+SAVE_RETRY_S = 10.0  # after a write has failed
 SAVED, OUTDATED = "saved", "outdated"
 
 
@@ -78,14 +81,16 @@ class SecretChange:
     """Keeps `keys`, the encryption keys for the daemon, and `attribute`, which this node shows to the others."""
 
     def __init__(
-        self, copy_path: str, instance_id: str, instance: Instance, reading: CibReading, log: Callable[[str, str], None]
+        self, parameters: Mapping[str, object], instance: Instance, reading: CibReading, log: Callable[[str, str], None]
     ) -> None:
         self.keys: Keys = None
         self.file_keys: Keys = None  # of the secret that is in the file now
         self.attribute = ""  # empty until there has been a new secret
         self.switch_at = float("inf")
-        self._copy_path = copy_path
-        self._instance_id = instance_id
+        self.save_condition: Condition | None = None
+        self._copy_path = in_use_path("secret", parameters)
+        self._unsaved_path = path_beside_data(UNSAVED_SUFFIX, parameters)
+        self._instance_id = str(parameters["id"])
         self._instance = instance
         self._reading = reading
         self._log = log
@@ -95,7 +100,7 @@ class SecretChange:
         self._query = ChildTask()
         self._saver = ChildTask()
         self._saving: Keys = None
-        self._is_saved = False
+        self._save_at = 0.0  # infinite while the secret in use is saved
         self._due_at = 0.0
 
     def start(self, keys: Keys, file_keys: Keys) -> None:
@@ -109,7 +114,7 @@ class SecretChange:
             # Turning the encryption on or off waits for nobody, and the same secret in another file needs nobody.
             self._saver.cancel()
             self.keys = file_keys
-            self._is_saved = False
+            self._save_at = 0.0
         self._update_own(is_requested=is_requested)
 
     def _update_own(self, *, is_requested: bool) -> None:
@@ -145,8 +150,8 @@ class SecretChange:
         is_switch_due = now >= self.switch_at
         if is_switch_due:
             self.switch_at = now + RETRY_S  # in case this attempt fails
-        if not self._saver.is_running and (is_switch_due or (not self._is_saved and now >= self._due_at)):
-            self._due_at = now + RETRY_S
+        if not self._saver.is_running and (is_switch_due or now >= self._save_at):
+            self._save_at = now + RETRY_S
             self._saving = self.file_keys if is_switch_due else self.keys
             self._saver.start(lambda: self._save(self._saving))
         has_work = self._own.next_name and self._instance.resource and self._reading.is_outdated(now)
@@ -158,17 +163,18 @@ class SecretChange:
 
     def _save(self, keys: Keys) -> str:
         """Copy the secret of `keys` from its file. Return SAVED, OUTDATED if it is no longer there, or an error."""
-        if keys_packet(read_copy(self._copy_path), self._instance_id) == keys:
-            return SAVED
         try:
-            secret = read_secret(keys["source"]) if keys else None
-            if keys_packet(secret, self._instance_id) != keys:
-                return OUTDATED
-            replace_copy(self._copy_path, secret)
+            if keys_packet(read_copy(self._copy_path), self._instance_id) != keys:
+                secret = read_secret(keys["source"]) if keys else None
+                if keys_packet(secret, self._instance_id) != keys:
+                    return OUTDATED
+                replace_copy(self._copy_path, secret)
         except ValueError:
             return OUTDATED
         except OSError as error:
-            return f"{self._copy_path} cannot be written ({error.strerror}): a start uses the secret's file as it is"
+            write_or_remove_json(self._unsaved_path, {"unsaved": True})
+            return str(error.strerror)
+        write_or_remove_json(self._unsaved_path, {})
         return SAVED
 
     def cancel(self) -> None:
@@ -185,14 +191,19 @@ class SecretChange:
             return True
         result = self._saver.on_child_exit(pid)
         if result == OUTDATED:
-            self._is_saved = True  # nothing could be saved, and the next reading of the file begins anew
+            self._save_at = now + SAVE_RETRY_S  # the file may get that secret back
         elif result:
-            if result != SAVED:  # switch nevertheless, because the other nodes do
-                self._log("warning", result)
-            self.keys = self._saving
-            self._is_saved = True
-            self._update_own(is_requested=False)
+            self._on_save(result, now)
         return result is not None
+
+    def _on_save(self, result: str, now: float) -> None:
+        condition = None if result == SAVED else Code.SECRET_UNSAVED(file=self._copy_path, error=result)
+        if condition and condition != self.save_condition:
+            self._log("warning", condition.text)
+        self.save_condition = condition
+        self._save_at = now + SAVE_RETRY_S if condition else float("inf")
+        self.keys = self._saving  # even after a failure, because the other nodes switch
+        self._update_own(is_requested=False)
 
     def _on_attributes(self, output: str, now: float) -> None:
         if (found := parse_attributes(output, self._instance.resource)) is None:

@@ -43,7 +43,7 @@ class LastGoodValues:
     """The last good values that this node has saved for an instance."""
 
     def __init__(self, given: Mapping[str, object]) -> None:
-        self.path = f"{str(_location(given)['data_dir']).rstrip('/')}.parameters"
+        self.path = path_beside_data("parameters", given)
         self.gateway_path = self.path.removesuffix("parameters") + "gateway"
         saved = read_json(self.path)
         config = saved.get("config", saved.get(CONFIG_WITH_INVALID_GATEWAY))
@@ -75,7 +75,11 @@ def in_use_path(kind: str, given: Mapping[str, object]) -> str:
     location = _location(given)
     if location["run_dir"] == _location({"id": location["id"]})["run_dir"]:
         return f"/etc/food/{location['id']}.{kind}-in-use"
-    return f"{str(location['data_dir']).rstrip('/')}.{kind}-in-use"
+    return path_beside_data(f"{kind}-in-use", given)
+
+
+def path_beside_data(suffix: str, given: Mapping[str, object]) -> str:
+    return f"{str(_location(given)['data_dir']).rstrip('/')}.{suffix}"
 
 
 def _location(given: Mapping[str, object]) -> dict[str, Value]:

@@ -17,19 +17,19 @@ its place, the secret in use stays. An invalid `witness` never counts as unset, 
 Stored format: the last good parameters, `DATA_DIR.parameters`.
 """
 
+import errno
 import json
 import os
 from collections.abc import Callable, Mapping
 
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.preflight import read_secret
-from food.shared.files.durable import replace_file
+from food.shared.files.durable import replace_file, sync_parent
 from food.shared.parameter_files import (
     CONFIG_WITH_INVALID_GATEWAY,
     PERSISTED_CONFIG,
     PERSISTED_PARAMETERS,
     LastGoodValues,
-    in_use_path,
     read_config_file,
     valid_values,
 )
@@ -43,7 +43,7 @@ from food.shared.parameters import (
     format_value,
     resolve_parameters,
 )
-from food.shared.secret_in_use import Secret, read_copy
+from food.shared.secret_in_use import Secret, read_current_copy
 from food.shared.security.encryption_keys import INSECURE
 
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
@@ -119,7 +119,7 @@ class LastGoodParameters(LastGoodValues):
             return self.substitute(parameter)
 
         parameters = resolve_with_config(given, self._config, on_invalid)
-        copy = read_copy(in_use_path("secret", parameters))
+        copy = read_current_copy(parameters)
         try:
             secret = read_secret(parameters)
         except ValueError as error:  # try the last good key file
@@ -211,4 +211,17 @@ def write_json(path: str, values: Mapping[str, object]) -> str:
         replace_file(path, json.dumps(values).encode() + b"\n", 0o600, f"{path}.new")
     except OSError as error:
         return error.strerror or str(error)
+    return WRITTEN
+
+
+def write_or_remove_json(path: str, values: Mapping[str, object]) -> str:
+    """Write a JSON file durably, or remove it if `values` is empty. Return WRITTEN, or an error message."""
+    if values:
+        return write_json(path, values)
+    try:
+        os.unlink(path)
+        sync_parent(path)
+    except OSError as error:
+        if error.errno != errno.ENOENT:
+            return str(error.strerror)
     return WRITTEN

@@ -3,6 +3,7 @@
 The nodes run the guardian's code on real files. Only the CIB, the clock and the child processes are simulated.
 """
 
+import errno
 import os
 import random
 from pathlib import Path
@@ -74,15 +75,14 @@ class Node:
 
     def start(self):
         self.stop()
+        effective = self._resolve()
         self.change = SecretChange(
-            str(self.copy),
-            "food",
+            effective.parameters,
             Instance("food", self.name),
             ALWAYS_OUTDATED,
             lambda *line: self.warnings.append(line),
         )
         self.change._query, self.change._saver = Task(self.cluster), Task(self.cluster)
-        effective = self._resolve()
         self.change.start(keys_packet(effective.secret_in_use, "food"), keys_packet(effective.secret, "food"))
 
     def stop(self):
@@ -255,12 +255,31 @@ def test_a_member_that_shows_only_its_keys_is_awaited_and_followed(tmp_path):  #
     assert cluster.settle() == {NEW_NAME}
 
 
-def test_a_node_that_cannot_save_the_switch_makes_it_and_keeps_no_outdated_copy(tmp_path):
+@pytest.mark.parametrize("is_read_only", [False, True])
+def test_a_switch_that_cannot_be_saved_lasts_is_reported_and_is_saved_later(tmp_path, monkeypatch, is_read_only):
     cluster = Cluster(tmp_path)
-    first = cluster.nodes[0]
-    Path(f"{first.copy}.new").mkdir()
-    for node in cluster.nodes:
-        node.write(NEW)
-    cluster.request()
-    assert cluster.settle() == {NEW_NAME} and not first.copy.exists()
-    assert str(first.copy) in first.warnings[0][1]
+    first, second = cluster.nodes
+    unlink = os.unlink
+
+    def refuse_the_copy(path):
+        if str(path).startswith(f"{first.copy}{'' if is_read_only else '.new'}"):
+            raise OSError(errno.EROFS if is_read_only else errno.EIO, "refused")
+        unlink(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", refuse_the_copy)
+        for node in cluster.nodes:
+            node.write(NEW)
+        cluster.request()
+        assert cluster.settle() == {NEW_NAME} and first.copy.exists() == is_read_only
+        second.stop()
+        first.start()
+        assert first.change.keys["name"] == NEW_NAME
+        cluster.run(3 * SETTLE_S)
+        assert first.change.save_condition.code is Code.SECRET_UNSAVED
+        assert [str(first.copy) in text for _, text in first.warnings] == [True, True], "once for each start"
+    cluster.run(SETTLE_S)
+    assert not first.change.save_condition
+    first.write(WRONG)
+    first.start()
+    assert first.change.keys["name"] == NEW_NAME
