@@ -47,6 +47,16 @@ class NextWitness:
         self.call_number = 0  # of the last read, which replaces an earlier one that has had no reply
         self.due_ms = 0
 
+    def start_read(self, call_number: int, now_ms: int) -> WitnessCall:
+        self.call_number = call_number
+        self.due_ms = now_ms + CALL_INTERVAL_MS
+        return WitnessCall(call_number, self.id)
+
+    def on_reply(self, reply: WitnessReply) -> None:
+        self.error = reply.error
+        if not reply.error:
+            self.record = parse_record(reply.record)
+
 
 class Witness:
     """This member's knowledge of its cluster's record at the witness, and of renunciations."""
@@ -314,9 +324,7 @@ class Witness:
         if following is None or now_ms < following.due_ms:
             return None
         self._call_count += 1
-        following.call_number = self._call_count
-        following.due_ms = now_ms + CALL_INTERVAL_MS
-        return WitnessCall(self._call_count, following.id)
+        return following.start_read(self._call_count, now_ms)
 
     def is_decided(self, members: MemberList) -> bool:
         """Return whether a member has claimed or renounced `members`, so that only one of them could go on alone."""
@@ -490,9 +498,7 @@ class Witness:
     def on_reply(self, reply: WitnessReply) -> None:
         """Record the result of the call in progress, and ignore a reply to any other call."""
         if self._next and reply.number == self._next.call_number:
-            self._next.error = reply.error
-            if not reply.error:
-                self._next.record = parse_record(reply.record)
+            self._next.on_reply(reply)
             return
         if self._call is None or reply.number != self._call.number:
             return
