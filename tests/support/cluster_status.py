@@ -11,6 +11,7 @@ from support.paths import ROOT
 
 CIBADMIN = """#!/bin/sh
 [ "$*" = --query ] && exec cat "$FAKE_TOOLS/cib.xml"
+case $* in *node_state*-next-keys*) cat "$FAKE_TOOLS/next-keys" 2>/dev/null || exit 105; exit 0 ;; esac
 case $* in *--no-children*"@uname='n1'"*) suffix= ;; *--no-children*"@uname='n2'"*) suffix=.n2 ;;
     *--no-children*"@uname='n3'"*) suffix=.n3 ;; *self::clone*) exit 105 ;; *) exit 0 ;; esac
 cd "$FAKE_TOOLS" || exit 1
