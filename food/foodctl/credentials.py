@@ -75,7 +75,10 @@ class Credentials:
         """Write new credentials under their temporary names, and return their key's hash."""
         for name in FILES:
             if os.path.lexists(path := self._directory / name):
-                raise Refused(f"{path} exists, and is not valid for the user {self._user!r}: choose another directory")
+                raise Refused(
+                    f"{path} exists, but its directory has no valid credentials of the user {self._user!r}. They may be"
+                    " revoked, another user's, or from a former secret: choose another directory"
+                )
         issued = self._authority.issue_user(self._user)
         self._directory.mkdir(0o700, parents=True, exist_ok=True)
         for name, data in (CA, self._authority.pem()), (KEY, issued.key), (CERTIFICATE, issued.certificate):

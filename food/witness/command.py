@@ -31,6 +31,7 @@ ADD_HELP = (
     " not a terminal, print the nodes' witness file instead."
 )
 LINE_ADVICE = "The line holds a secret key. On each node, run `foodctl witness` as root, and paste it at the prompt."
+OTHER_NAME_ADVICE = "If you meant an existing one, `food witness list` shows its name."
 FILE_ADVICE = "The output holds a secret key. On each node, run `foodctl witness` as root with it as standard input."
 
 
@@ -91,6 +92,7 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
     with _connect(directory) as client:
         added = clusters.add(client, directory, args.name)
         port = port or _listening_port(client)
+        has_others = len(clusters.list_all(client)) > 1
     file = WitnessFile(added.witness, host, port, added.keys)
     print(f"{format_line(file)}\n" if sys.stdout.isatty() else file.format(), end="", flush=True)
     if not added.is_new:
@@ -100,6 +102,8 @@ def _add(directory: Directory, args: argparse.Namespace) -> None:
             file=sys.stderr,
         )
     elif sys.stderr.isatty():
+        if has_others:  # a mistyped name would otherwise pass for that of a running cluster
+            print(f"{args.name} is a new cluster. {OTHER_NAME_ADVICE}", file=sys.stderr)
         print(LINE_ADVICE if sys.stdout.isatty() else FILE_ADVICE, file=sys.stderr)
 
 
@@ -136,7 +140,10 @@ def _connect(directory: Directory) -> Client:
     if directory.path.is_dir() and not os.access(directory.path, os.X_OK):
         raise PermissionError(f"{directory.path} belongs to another user: run this command as that user, or as root")
     if not is_listening(str(directory.client_socket)):
-        remedy = f"start it with `systemctl enable --now food-witness`, or with `food witness serve {directory.path}`"
+        remedy = (
+            "run this command on the witness's host, which is none of the cluster's nodes. If this is that host, start"
+            f" the witness with `systemctl enable --now food-witness`, or with `food witness serve {directory.path}`"
+        )
         raise Unavailable(f"no witness is running in {directory.path}: {remedy}")
     return Client._for_target(Target([str(directory.client_socket)]), TIMEOUT_S)
 

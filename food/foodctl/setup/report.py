@@ -79,7 +79,8 @@ def remaining_steps(facts: Facts, *, has_authentication: bool = False) -> Iterat
     if others and (text := _fencing_test(facts)):
         yield "fencing-test", text
     if not os.path.isdir(SYSTEMD_RUNS) and not has_own_schedule(name):
-        yield "backups", "Without systemd, this node makes no backups: schedule them (handbook/guides/backup.md)"
+        page = "handbook/guides/backup.md#schedule-backups"
+        yield "backups", f"Without systemd, this node makes no backups: schedule them ({page})"
 
 
 def _fencing_test(facts: Facts) -> str:

@@ -40,7 +40,8 @@ def do_witness(options: argparse.Namespace) -> int:
         replace_file(target, file.format().encode(), 0o600, f"{target}.{os.getpid()}.new")
     lines = [
         f"The witness at {file.address} answers. {path} {'is written' if is_changed else 'needs no change'}.",
-        f"Once both nodes have it, run `foodctl setup` on one. To add it to an existing clone, append witness={path}",
+        "Both cluster nodes need this file, and no other host does. A clone that is set to use it needs nothing more.",
+        f"Otherwise, run `foodctl setup` on one node. To add the witness to an existing clone, append witness={path}",
     ]
     print_result(options, lines, {"changed": is_changed, "file": path, "witness": file.id, "address": file.address})
     return 0

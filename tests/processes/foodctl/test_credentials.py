@@ -63,6 +63,7 @@ def test_one_command_gives_a_role_a_user_and_credentials_that_no_repetition_revi
     second = root("user credentials billing second -w json").json()["key"]
     assert root("user show billing -w json").json()["keys"] == [first, second] == [first, key_in("second")]
     root(f"user revoke-key billing {first}")
+    assert "is not a client key of billing" in root(f"user revoke-key billing {first}", REFUSED).err
     assert "billing.d/ca.pem exists" in root(adding, REFUSED).err
     assert root("user show billing -w json").json()["keys"] == [second] and files_of("billing.d") == files
 

@@ -93,6 +93,13 @@ def test_a_wrapped_line_is_pasted_unseen_and_replaces_another_file_only_after_a_
     assert termios.tcgetattr(device) == settings
 
 
+def test_a_mistyped_name_is_reported_as_a_new_cluster(host, terminal):
+    screen, device = terminal
+    host.add("shop1")
+    assert host.run("add", "shop", "--address", ADDRESS, stdout=device, stderr=device).returncode == 0
+    assert "shop is a new cluster" in read_until(screen, b"at the prompt.\r\n")
+
+
 @pytest.mark.parametrize("end", [b"\n", b"\x04"])
 def test_the_prompt_refuses_a_truncated_line(host, path, terminal, end):
     process = prompt(host, path, terminal)

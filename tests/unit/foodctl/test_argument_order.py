@@ -58,3 +58,10 @@ def test_only_the_wrong_words_are_refused(line, unknown, capsys):
     with pytest.raises(SystemExit, match="2"):
         PARSER.parse_args(line.split())
     assert capsys.readouterr().err.endswith(f"unrecognized arguments: {unknown}\n")
+
+
+def test_a_witness_line_as_an_argument_gets_the_remedy_and_is_not_repeated(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        PARSER.parse_args(["witness", "food-witness/w:10001/5c1e"])
+    error = capsys.readouterr().err
+    assert "run `foodctl witness`, and paste it" in error and "5c1e" not in error
