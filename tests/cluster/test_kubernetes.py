@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 from cluster import kubelets
-from cluster.control_plane import ControlPlane, steps
+from cluster.control_plane import ELECTED, ControlPlane, steps
 from cluster.kubernetes_images import etcd_tag
 from cluster.kubernetes_objects import (
     Load,
@@ -209,6 +209,8 @@ def test_a_restart_of_food_cancels_no_watch(plane: ControlPlane) -> None:
         for node in plane.nodes:  # a list waits until the cache's watch is back and has reported its progress
             for resource in ("pods", "secrets", "nodes", "services", "namespaces", "serviceaccounts"):
                 plane.wait(lambda: plane.apis[node].has(f"/api/v1/{resource}"), f"a list of {resource}")  # noqa: B023  # called at once
+    for program in ELECTED:  # a leader may have exited meanwhile, and its lease would name it to the next test
+        wait_renewed(plane, "n1", time.time(), program)
 
 
 # --- Disruptions ---
@@ -259,9 +261,13 @@ def test_an_event_at_the_primary_loses_nothing_and_restarts_no_workload(plane: C
     figures(f"Kubernetes, {event.__name__}: longest pause in writes", load.longest_pause_s(*plane.nodes), "s")
 
 
-def wait_renewed(plane: ControlPlane, node: str, after: float) -> None:
-    """Wait until the leading controller manager has renewed its lease after this wall-clock time."""
-    plane.wait(lambda: datetime.fromisoformat(plane.lease(node)["renewTime"]).timestamp() > after, "a renewed lease")
+def wait_renewed(plane: ControlPlane, node: str, after: float, program: str = CONTROLLER_MANAGER) -> None:
+    """Wait until the program's leader has renewed its lease after this wall-clock time."""
+
+    def is_renewed() -> bool:
+        return datetime.fromisoformat(plane.lease(node, program)["renewTime"]).timestamp() > after
+
+    plane.wait(is_renewed, "a renewed lease")
 
 
 @contextlib.contextmanager
