@@ -23,7 +23,14 @@ from food.foodctl.messages import warn
 from food.foodctl.setup import refusals
 from food.pacemaker import cli, instances
 from food.pacemaker.facts import drill_times, queries
-from food.pacemaker.facts.drill_result import POWER_BUTTON_REMEDY, Result, Verdict, stored_result, unread_drill
+from food.pacemaker.facts.drill_result import (
+    POWER_BUTTON_REMEDY,
+    Result,
+    Verdict,
+    parse_result,
+    stored_result,
+    unread_drill,
+)
 from food.pacemaker.facts.locations import has_witnesses
 from food.pacemaker.facts.model import Facts, food_resources
 from food.pacemaker.fencing_history import HISTORY_COMMAND, FencingHistory, completed_at
@@ -64,6 +71,7 @@ def print_drill_result(options: argparse.Namespace, lock: int) -> Reported:
         lines.append(f"The result cannot be completed: {error}.{remedy}")
         print_result(options, lines, result_fields(node, None) | {"verdict": verdict, "error": str(error)})
         return Reported(FAILED)
+    _reword_visible_record(facts)
     node = facts.local
     result = stored_result(facts.cib, node)
     counts = drill_times.current_result(facts, node) is not None
@@ -153,6 +161,14 @@ def _write_result(facts: Facts, result: Result) -> None:
         return
     set_attribute(node, RECORD_ATTRIBUTE, result.format())  # first, because the words may replace the only record
     set_attribute(node, RESULT_ATTRIBUTE, result.describe())
+
+
+def _reword_visible_record(facts: Facts) -> None:  # compat: 0.11
+    """Replace this node's record by words, if it is still where crm_mon shows it and no member needs it there."""
+    result = parse_result(facts.cib.permanent.get(facts.local, {}).get(RESULT_ATTRIBUTE, ""))
+    if result and not _may_have_older_member(facts):
+        with suppress(Unavailable):  # the record stays valid, and the operator has asked to read it
+            _write_result(facts, result)
 
 
 def _may_have_older_member(facts: Facts) -> bool:  # compat: 0.11

@@ -12,7 +12,7 @@ from food.foodctl.drill.verdict import Journal, Setting
 from food.pacemaker.cib import Cib
 from food.pacemaker.facts.drill_result import Result, Verdict, parse_result
 from food.pacemaker.facts.model import Facts
-from food.shared.cluster.drill_attributes import RESULT_ATTRIBUTE, STARTED_ATTRIBUTE, stored_record
+from food.shared.cluster.drill_attributes import RECORD_ATTRIBUTE, RESULT_ATTRIBUTE, STARTED_ATTRIBUTE, stored_record
 from food.shared.wire.schema import to_wire
 
 SETTING = Setting("n1", "food", 7, 5, "c0de", True, 6.0, 5.0, 0.0, fences_itself=False, has_watchdog=False)
@@ -47,6 +47,22 @@ def test_only_the_journal_of_the_announced_drill_counts(
     is_in_words = attributes[RESULT_ATTRIBUTE].endswith(verdict.text)
     assert is_in_words == (verdict != earlier and not has_older_member)
     assert is_in_words or parse_result(attributes[RESULT_ATTRIBUTE]).verdict is verdict
+
+
+@pytest.mark.parametrize("has_older_member", [False, True])
+@pytest.mark.parametrize("is_in_words", [False, True])
+def test_the_previous_releases_record_is_reworded_once_no_member_reads_it(monkeypatch, has_older_member, is_in_words):
+    result, written = Result(Verdict.LIED, 4, lied=True), {}
+    pair = f'<nvpair name="{RESULT_ATTRIBUTE}" value="{result.describe() if is_in_words else result.format()}"/>'
+    node = f'<node id="1" uname="n1"><instance_attributes>{pair}</instance_attributes></node>'
+    cib = Cib(ElementTree.fromstring(f"<cib><configuration><nodes>{node}</nodes></configuration></cib>"))
+    monkeypatch.setattr(report, "set_attribute", lambda _, name, value: written.update({name: value}))
+    monkeypatch.setattr(report, "_may_have_older_member", lambda _: has_older_member)
+    report._reword_visible_record(
+        Facts(cib, {"nodelist.local_node_pos": "0", "nodelist.node.0.name": "n1"}, (), 0.0, "")
+    )
+    reworded = {RECORD_ATTRIBUTE: result.format(), RESULT_ATTRIBUTE: result.describe()}
+    assert written == ({} if has_older_member or is_in_words else reworded)
 
 
 @pytest.mark.parametrize("verdict", sorted({*Verdict} - {Verdict.PASSED}))
