@@ -77,6 +77,7 @@ def flip_at(path, bit):
 
 def flip_int(number, bit=0):
     """Flip one bit of an integer object's magnitude. The caller must own the object, so it cannot be a literal."""
-    assert abs(number) > 256 and bit < number.bit_length() - 1, "the object is shared, or would need another size"
+    assert abs(number) > 1024, "Python 3.15 shares the object of such a small integer"
+    assert bit < number.bit_length() - 1, "the object would need another size"
     digit, shift = divmod(bit, sys.int_info.bits_per_digit)
     ctypes.c_uint32.from_address(id(number) + int.__basicsize__ + digit * int.__itemsize__).value ^= 1 << shift

@@ -16,7 +16,7 @@ from food.core.state.leases import ID_MIN, Lease, LeaseTable, Owner
 pytestmark = pytest.mark.quick
 
 TTL_MS = 60_000
-IDS = [ID_MIN, -1_003, 1_001, 1_003, 1_005, 1_007, 2**63 - 1]
+IDS = [ID_MIN, -2_003, 2_001, 2_003, 2_005, 2_007, 2**63 - 1]
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +72,7 @@ def test_the_old_limit_applies_until_all_members_know_the_new_log_version():
 
 def test_leases_are_listed_in_pages(node):
     assert reason(node.read("leases")) == reason(node.read("leases", "by end")) == Reason.READ_SIZE
-    pages = [node.read("leases", first_id).value for first_id in (ID_MIN, 1_002, 1_008, 2**63)]
+    pages = [node.read("leases", first_id).value for first_id in (ID_MIN, 2_002, 2_008, 2**63)]
     assert pages == [IDS[:3], IDS[3:6], IDS[6:], []]
 
 
@@ -88,8 +88,8 @@ def test_an_export_has_the_leases_of_its_beginning_in_its_first_chunks(node):
 def test_a_view_has_the_leases_of_its_beginning(node):
     state = node.state
     before, view = copy_of(state).pack_records(), state.open_view()
-    state.set_lease_owner(1_003, Owner(b"boot"))
-    node.run([("revoke", -1_003), ("revoke", 1_005), ("grant", 9, TTL_MS)])
+    state.set_lease_owner(2_003, Owner(b"boot"))
+    node.run([("revoke", -2_003), ("revoke", 2_005), ("grant", 9, TTL_MS)])
     assert dict(view.items()) == before and view.size == (len(IDS) - 1, 0)
 
 
@@ -115,7 +115,7 @@ def test_the_scrubber_verifies_the_leases_in_steps(node):
 
 
 def test_the_scrubber_finds_an_id_that_has_become_that_of_another_lease(node):
-    flip_int(*node.state.leases.page(1_001, 1), bit=1)
+    flip_int(*node.state.leases.page(2_001, 1), bit=1)
     assert not node.local.scrubber.step() and node.local.scrubber.damage
 
 
