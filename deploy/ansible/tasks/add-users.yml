@@ -15,6 +15,7 @@
   loop: "{{ food_users | list }}"
 
 # An interrupted run leaves the credentials on the node, and the next one finds them there.
+# The shell module, because the command module would expand variables inside quotes.
 - name: Add the users that do not exist, or whose credentials the control machine lacks  # noqa: command-instead-of-shell
   vars:
     existing: "{{ (food_access.stdout_lines[0] | from_json).users | map(attribute='user') | list }}"
