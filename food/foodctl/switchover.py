@@ -43,9 +43,10 @@ def do_switchover(options: argparse.Namespace) -> int:
 def _wait_for_target(observer: Observer, named: str | None, wait_s: float) -> tuple[ClusterView, str]:
     """Return the cluster's state and the node to promote, once that node has caught up."""
     reply_due_at = -math.inf
+    is_silent = False
 
     def attempt() -> tuple[ClusterView, str] | str:
-        nonlocal reply_due_at
+        nonlocal reply_due_at, is_silent
         try:
             view = observer.read()
             if delete_leftovers(view.facts.cib, view.resource):
@@ -54,12 +55,15 @@ def _wait_for_target(observer: Observer, named: str | None, wait_s: float) -> tu
         except NotAnswering as error:
             if time.monotonic() >= reply_due_at:
                 raise
+            is_silent = True
             return str(error)
         except CatchingUp as error:
+            is_silent = False
             reply_due_at = time.monotonic() + LATE_REPLY_S_MAX
             return str(error)
 
-    return wait_for(attempt, wait_s, " (--timeout), and moved nothing", quiet_s=0)
+    hint = " (--timeout), and moved nothing"
+    return wait_for(attempt, wait_s, hint, quiet_s=0, gives_up_at=lambda: reply_due_at if is_silent else math.inf)
 
 
 def _choose_node(client: Client, view: ClusterView, named: str | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from typing import TypeVar
@@ -28,11 +29,13 @@ def wait_for(
     *,
     quiet_s: float = REPORT_EVERY_S,
     transient: tuple[type[Exception], ...] = (),
+    gives_up_at: Callable[[], float] = lambda: math.inf,
 ) -> T:
     """Call `attempt` until it returns something other than a string, and return that. Raise TimedOut after `wait_s`.
 
     A string is the reason to go on waiting, and so is an error of a `transient` type. The reason is first printed after
-    `quiet_s`. `hint` follows the time limit in the error's text.
+    `quiet_s`. `hint` follows the time limit in the error's text. If `attempt` has an earlier limit of its own for the
+    current reason, `gives_up_at` must return that monotonic time, so that the printed wait is true.
     """
     began = time.monotonic()
     report_at = began + quiet_s
@@ -50,5 +53,6 @@ def wait_for(
             raise timed_out
         if now >= report_at:
             report_at = now + REPORT_EVERY_S
-            warn(f"waiting for up to {began + wait_s - now:.0f} s more: {outcome}")
+            remaining_s = max(0.0, min(began + wait_s, gives_up_at()) - now)
+            warn(f"waiting for up to {remaining_s:.0f} s more: {outcome}")
         time.sleep(CHECK_EVERY_S)

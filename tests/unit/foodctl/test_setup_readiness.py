@@ -1,6 +1,8 @@
 """Tests for the wait with which `foodctl setup` ends, with a scripted scheduler and scripted daemons."""
 
+import re
 from pathlib import Path
+from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
@@ -14,6 +16,7 @@ from food.pacemaker import cli
 from food.pacemaker.cib import Cib
 from food.pacemaker.facts import queries
 from food.pacemaker.facts.model import Facts, FoodResource, food_resources
+from food.shared.security.witness_file import read_witness_file
 
 CIB = """<cib dc-uuid="1" have-quorum="1"><configuration><resources><clone id="food-clone">
 <primitive id="food" class="ocf" provider="food" type="food">
@@ -22,6 +25,7 @@ CIB = """<cib dc-uuid="1" have-quorum="1"><configuration><resources><clone id="f
 <lrm_rsc_op operation="start" call-id="1" rc-code="{result}"/>
 </lrm_resource></lrm_resources></lrm></node_state></status></cib>"""
 GRAPH = '<graph><synapse><action_set><rsc_op><primitive id="{}"/></rsc_op></action_set></synapse></graph>'
+ROLES = {"n1": "primary", "n2": "backup"}
 STRANDED = "blocked_follower_stranded"
 HEALTHY = Health(OK, "n1 is primary", status=Status("n1:1", {"n1:1": {"node": "n1", "role": "primary"}}), serves=True)
 
@@ -130,3 +134,26 @@ def test_a_takeover_from_an_earlier_run_must_work(wait, monkeypatch, tolerated):
     with pytest.raises(Unavailable, match=r"no candidate .*run: foodctl setup takeover_ms="):
         wait(["food2"], 60, health=blocked, parameters=parameters)
     assert wait(["food2"], 60, health=health_of_pair(witness="ab"), parameters=parameters).level == OK
+
+
+def test_a_missing_witness_file_is_named_after_the_announced_wait(wait, monkeypatch, tmp_path):
+    with pytest.raises(ValueError, match="cannot be read") as missing:
+        read_witness_file(str(tmp_path / "witness"))
+    troubles = [["guardian", str(missing.value)], ["guardian", "log_level is invalid"]]
+    members = [{"node": node, "answers": True, "voting": True} for node in ("n1", "n2")]
+    members[1] |= {"troubles": troubles, "trouble_codes": ["setting_replaced"] * 2}
+    answers = {f"{node}:1": {"node": node, "role": role, "members": members} for node, role in ROLES.items()}
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+    clock.sleep = lambda _: setattr(clock, "now_s", clock.now_s + 5)
+    announced_ends = set()
+
+    def on_warning(text):
+        announced_ends.add(clock.now_s + int(re.match(r"waiting for up to (\d+) s more", text)[1]))
+
+    monkeypatch.setattr(readiness, "time", clock)
+    monkeypatch.setattr("food.foodctl.wait.time", clock)
+    monkeypatch.setattr("food.foodctl.wait.warn", on_warning)
+    health = Health(WARNING, "n1 is primary", status=Status("n1:1", answers), serves=True)
+    with pytest.raises(readiness.Ineffective, match=f"n2: witness file {tmp_path}/witness .*`foodctl witness`"):
+        wait(["food2"], 300, health=health, witness_id="ab")
+    assert announced_ends == {clock.now_s} == {readiness.FAULT_S}

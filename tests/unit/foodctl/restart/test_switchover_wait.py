@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from unittest.mock import Mock
 from xml.etree import ElementTree
@@ -13,6 +14,7 @@ from unit.foodctl.restart.model import Model
 from food.client.errors import Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED
+from food.foodctl.switchover import LATE_REPLY_S_MAX
 from food.pacemaker.cib import Cib
 from food.pacemaker.cib_copy import set_attribute
 
@@ -75,8 +77,10 @@ def test_it_waits_only_briefly_for_a_target_that_falls_silent_while_it_catches_u
     model.nodes["n2"].behind = 30
     row = model._row
     model._row = lambda name: replace(row(name), answers=name != "n2" or model.point not in silent_points)
-    Foodctl()("switchover", "--timeout=600", code=code)
+    monkeypatch.setattr("food.foodctl.wait.REPORT_EVERY_S", 0)
+    announced = re.findall(r"up to (\d+) s more", Foodctl()("switchover", "--timeout=600", code=code).err)
     assert model.point < 100
+    assert not code or int(announced[-1]) <= LATE_REPLY_S_MAX
 
 
 def test_a_restart_announces_each_step_before_its_constraint(monkeypatch):
