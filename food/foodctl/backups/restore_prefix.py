@@ -17,12 +17,12 @@ import argparse
 import os
 import shlex
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from hashlib import sha256
 from itertools import chain, islice
-from typing import IO, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from food.client.client import Client
 from food.client.conditions import Condition
@@ -69,27 +69,35 @@ class Difference:
         self.counts = Counter(added=0, changed=0, deleted=0, leased=0)
         self.added_bytes = 0  # the most that the puts add to the store, as the quota counts it
         self.freed_bytes = 0  # by the deletions
+        self.preparations: set[str] = set()  # of the applications that have keys in the scope
         self._spool = spool
         self._deletions: list[Write] = []
         scope = plan.Scope.of(options)
         # Values are kept as digests, because they need not fit into memory.
         unmatched = {
             key: (Write(key, None, revision, len(value)), sha256(value).digest(), lease)
-            for key, value, revision, _, _, lease in current.rows()
-            if scope.has(key)
+            for key, value, revision, _, _, lease in self._examine(current, scope)
         }
-        for key, value, *_, lease in source.rows():
-            if scope.has(key):
-                former, digest, former_lease = unmatched.pop(key, (Write(key, None), b"", 0))
-                if lease or former_lease:
-                    self.counts["leased"] += 1
-                elif digest != sha256(value).digest() and not (options.missing and former.revision):
-                    self._put(former._replace(value=value))
+        for key, value, *_, lease in self._examine(source, scope):
+            former, digest, former_lease = unmatched.pop(key, (Write(key, None), b"", 0))
+            if lease or former_lease:
+                self.counts["leased"] += 1
+            elif digest != sha256(value).digest() and not (options.missing and former.revision):
+                self._put(former._replace(value=value))
         for former, _, former_lease in () if options.missing else unmatched.values():
             if former_lease:
                 self.counts["leased"] += 1
             else:
                 self._delete(former)
+
+    def _examine(self, source: Source, scope: plan.Scope) -> Iterator[Sequence[Any]]:
+        """Yield the rows within the scope, and add what their applications need to `preparations`."""
+        for row in source.rows():
+            key, value, *_ = row
+            if scope.has(key):
+                if preparation := plan.preparation_for(key, value):
+                    self.preparations.add(preparation)
+                yield row
 
     def _put(self, write: Write) -> None:
         assert write.value is not None
@@ -266,7 +274,7 @@ def _show_plan(options: argparse.Namespace, client: Client, source: Source, diff
     if not difference.is_atomic:
         warn("that takes several transactions, so clients will see a part of the changes meanwhile")
     warn(f"the prefix's current keys are first saved in {where}")
-    for text in plan.PREPARE_APPLICATIONS:
+    for text in sorted(difference.preparations):
         warn(text)
 
 

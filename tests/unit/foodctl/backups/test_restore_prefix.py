@@ -169,6 +169,30 @@ def test_missing_keys_of_a_prefix_are_ordinary_writes_that_can_be_undone(world):
     assert world.keys == OTHER
 
 
+@pytest.mark.parametrize(
+    ("key", "value", "named"),
+    [
+        ("/app/a", b"x", []),
+        ("/service/main/config", b"{}", ["Patroni"]),
+        ("/db/main/initialize", b"7", ["Patroni"]),
+        ("/registry/example.com/lamps/a", b"{}", ["Kubernetes"]),
+        ("/kube/pods/a", b"k8s\0", ["Kubernetes"]),
+    ],
+)
+def test_only_the_application_whose_keys_are_restored_is_named(world, key, value, named):
+    def applications(revision, *options):
+        plan = world.foodctl("restore", "--rev", revision, "--prefix=/", *options, code=6).err  # nobody can be asked
+        return re.findall(r"if (\w+) uses these keys", plan)
+
+    world.write("put", key.encode(), value)
+    world.write("put", b"/other", b"x")
+    with_keys = world.cluster.state.revision
+    assert applications(world.revision) == named
+    assert applications(world.revision, "--without", key) == []
+    world.write("txn", [], [["del", b"/", b"0"]], [])
+    assert applications(with_keys) == named
+
+
 def test_mistyped_prefix_is_named(world):
     assert "'ap/', so check its spelling" in world.foodctl("restore", "--rev=2", "--prefix=ap/", code=0).out
 
@@ -239,7 +263,7 @@ def test_refusals_come_before_any_change(world, monkeypatch):
 
     rev = "--rev", world.revision
     plan = refused(*rev, "--prefix=app/")  # nobody can be asked
-    assert "2 will be added, 1 changed and 1 deleted" in plan and "Patroni" in plan and "Kubernetes" in plan
+    assert "2 will be added, 1 changed and 1 deleted" in plan
     for words in (
         rev, (*rev, "--prefix="), ("--rev=0", "--prefix=app/"), ("--prefix=app/",), (*rev, "--prefix=app/", "file"),
         ("--replace", "--prefix=app/", "file"), ("--give-up", "--prefix=app/"), (*rev, "--prefix=app/", "--above=9"),
