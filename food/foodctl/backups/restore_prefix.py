@@ -189,7 +189,11 @@ def _restore(options: argparse.Namespace, client: Client, source: Source, files:
         if first_path != saved_path:
             warn(f"an earlier run did not finish. To go back to the keys before it: {_command(options, first_path)}")
         if not difference.writes:
-            text = f"nothing was changed: {_describe_unchanged(options, source, current)}{_describe_leased(difference)}"
+            keys = current.totals.keys + current.leased
+            if not (keys or unfinished):  # an unfinished run may have deleted the last key
+                _require_known_prefix(options, source)
+            text = f"nothing was changed: the prefix has {pluralize(keys, 'key')}, and needs no restore"
+            text += _describe_leased(difference)
             print_result(options, text, {**difference.counts, "saved": None, "undo": None})
             unmark_unfinished(*unfinished)
             return 0
@@ -278,12 +282,18 @@ def _show_plan(options: argparse.Namespace, client: Client, source: Source, diff
         warn(text)
 
 
-def _describe_unchanged(options: argparse.Namespace, source: Source, current: Source) -> str:
-    keys = current.totals.keys + current.leased
-    if keys or source.totals.keys or source.leased or options.without:
-        return f"the prefix has {pluralize(keys, 'key')}, and needs no restore"
+def _require_known_prefix(options: argparse.Namespace, source: Source) -> None:
+    """Raise Refused if the source has no key to restore. Call this only if the cluster has none with the prefix."""
+    if source.totals.keys or source.leased:
+        return
+    if not options.rev and source.header and source.header.prefix == options.prefix:
+        return  # an earlier restore has saved this very prefix while it was empty, so this is its undo
     prefix = display_text(argument_bytes(options.prefix))
-    return f"neither {source.name} nor the cluster has a key with the prefix '{prefix}', so check its spelling"
+    raise Refused(
+        f"nothing was changed: neither {source.name} nor the cluster has a key with the prefix '{prefix}'"
+        f"{', apart from those of --without' if options.without else ''}. Check its spelling, or choose a"
+        f" {'revision' if options.rev else 'backup'} from a time at which the keys existed"
+    )
 
 
 def _describe_leased(difference: Difference) -> str:

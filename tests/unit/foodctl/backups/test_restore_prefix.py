@@ -193,8 +193,19 @@ def test_only_the_application_whose_keys_are_restored_is_named(world, key, value
     assert applications(with_keys) == named
 
 
-def test_mistyped_prefix_is_named(world):
-    assert "'ap/', so check its spelling" in world.foodctl("restore", "--rev=2", "--prefix=ap/", code=0).out
+def test_mistyped_prefix_is_an_error(world):
+    world.foodctl("backup", "saved", code=0)
+    for words in (["--rev=2"], ["saved"], ["saved", "--missing"], ["saved", "--without=ap/x"]):
+        error = world.foodctl("restore", *words, "--prefix=ap/", code=6).err
+        assert "the prefix 'ap/'" in error and "Check its spelling" in error
+
+
+def test_undo_that_empties_a_prefix_can_be_repeated(world):
+    world.set_prefix({})
+    undo = world.foodctl(*world.command, code=0).json()["undo"]
+    for _ in range(2):
+        world.follow(undo)
+        assert world.keys == OTHER
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
