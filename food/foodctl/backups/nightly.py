@@ -21,7 +21,7 @@ from food.client.endpoints import RUN_DIR, STORE_LOCATION_FILE, is_listening
 from food.client.errors import FoodError
 from food.foodctl.backups.alarm import local_clones
 from food.foodctl.backups.rotation import SHRUNK_TO, do_rotating_backup, files_of_series
-from food.foodctl.interface import REFUSED
+from food.foodctl.interface import REFUSED, UNAVAILABLE
 from food.foodctl.messages import warn
 from food.shared.files.backup_status import NIGHTLY_OVERDUE_H, has_own_schedule
 
@@ -31,12 +31,20 @@ FILE_NAME = re.compile(r"(?P<series>.*-)\d{8}T\d{6}Z-\w+\.backup")
 
 
 def do_nightly_backups(options: argparse.Namespace) -> int:
+    """Make the backups. Return 0 only if every clone that has run on this node, and needs one, has got its backup.
+
+    UNAVAILABLE means that the only omission is a clone that does not run here now. food-backup.service accepts that.
+    """
     if options.id or options.endpoints or options.overdue_h or not options.keep:
         raise ValueError("--nightly needs --keep N, and takes no --id, --endpoints or --overdue-h")
     options.is_about_node = True
     options.overdue_h = NIGHTLY_OVERDUE_H
     exit_code = 0
-    for clone in _clones_to_back_up(options.timeout or 0):
+    for clone, is_running in _clones_to_back_up(options.timeout or 0):
+        if not is_running:
+            warn(f"{clone} does not run on this node, so it gets no backup here: start it, or back up another node")
+            exit_code = exit_code or UNAVAILABLE
+            continue
         options.id = clone
         try:
             do_rotating_backup(options, make_room)
@@ -46,10 +54,11 @@ def do_nightly_backups(options: argparse.Namespace) -> int:
     return exit_code
 
 
-def _clones_to_back_up(wait_s: float) -> Iterator[str]:
-    """Yield each clone without a schedule of its own once it listens. Wait up to `wait_s` for those that have run here.
+def _clones_to_back_up(wait_s: float) -> Iterator[tuple[str, bool]]:
+    """Yield each clone without a schedule of its own, and whether it listens.
 
-    After a boot, the timer may make up for a missed night before Pacemaker has started food.
+    Wait up to `wait_s` for those that have run here: after a boot, the timer may make up for a missed night before
+    Pacemaker has started food.
     """
     deadline = time.monotonic() + wait_s
     awaited = {clone for clone in local_clones() if Path(STORE_LOCATION_FILE.format(clone)).exists()}
@@ -59,12 +68,12 @@ def _clones_to_back_up(wait_s: float) -> Iterator[str]:
             clone = Path(path).parent.name
             if clone not in done and is_listening(path) and not has_own_schedule(clone):
                 done.add(clone)
-                yield clone
+                yield clone, True
         if awaited <= done or time.monotonic() >= deadline:
             break
         time.sleep(POLL_S)
     for clone in sorted(awaited - done):
-        warn(f"{clone} does not run on this node, so it gets no backup here")
+        yield clone, False
 
 
 def make_room(directory: Path) -> int:

@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 from support.foodctl import Foodctl
+from support.paths import ROOT
 
 from food.client.client import Client
 from food.foodctl import disk_space
@@ -118,7 +119,8 @@ def test_a_run_at_boot_waits_for_food_but_not_beyond_its_timeout(node, night, mo
 
     clock.sleep = sleep
     monkeypatch.setattr(nightly, "time", clock)
-    assert [path.name.partition("-")[0] for path in night("--timeout=300")] == ["food"]
+    assert [path.name.partition("-")[0] for path in night("--timeout=300", code=3)] == ["food"]
+    assert "\nSuccessExitStatus=3\n" in (ROOT / "deploy/food-backup.service").read_text()
     assert clock.now_s == 300
     (node.root / "stopped.place").unlink()  # it has never run here
     assert night("--timeout=300") and clock.now_s == 300
