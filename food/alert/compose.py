@@ -28,6 +28,7 @@ from food.alert.view import View
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind, Trait
 from food.conditions.timeline import ONGOING_MS, Event, describe_cause, describe_duration, describe_pause
+from food.pacemaker.commands import cleanup_steps
 from food.shared.cluster.resource_name import DEFAULT_RESOURCE
 from food.shared.health import Writes
 
@@ -217,6 +218,10 @@ def _describe_nodes(view: View) -> Iterator[str]:
         else:
             state = "offline, and not fenced yet" if node.is_lost else "offline"
         yield _wrap(f"  {name}: ", state, indent=4)
+        if node.needs_cleanup:
+            wait, cleanup = cleanup_steps(view.resource, name)
+            yield _wrap("    ", f"Pacemaker does not start food on {name} again. Fix the cause, then run:", indent=4)
+            yield from (f"      {wait} &&", _to_ascii(f"      {cleanup}"))  # a wrapped command could not be pasted
 
 
 def _describe_ended_problems(view: View, due: Sequence[Due]) -> Iterator[str]:

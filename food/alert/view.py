@@ -30,6 +30,7 @@ class NodeView:
     is_drilled: bool = False
     failure_id: str = ""  # identifies food's latest failure on the node
     failure_reason: str = ""
+    needs_cleanup: bool = False  # Pacemaker does not start food there until then
     fenced_s: int = 0  # when its latest successful fencing ended, in Unix time by this node's clock
 
     @property
@@ -128,6 +129,7 @@ def _node_view(cib: Cib, resource: Resource, fencing: FencingHistory, node: str,
         is_drilled=drilled_s is not None and abs(now_s - drilled_s) <= DRILL_S_MAX,
         failure_id=failed_at,
         failure_reason=reason,
+        needs_cleanup=is_online and instances.needs_cleanup(cib, resource, node),
         fenced_s=int(max(fencings).timestamp()) if fencings else 0,
     )
 

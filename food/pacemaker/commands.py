@@ -34,6 +34,15 @@ def crm_resource(resource: str, *arguments: str) -> str:
     return shlex.join(["crm_resource", "--resource", resource, *arguments])
 
 
+def cleanup_steps(resource: str, node: str) -> tuple[str, str]:
+    """Return the commands that clear a resource's failures on a node, once Pacemaker is idle.
+
+    A cleanup just before a start ends Pacemaker's controller (food/install/agent_launcher.py). pcs takes so long to
+    load that a restart could begin between the wait and its cleanup.
+    """
+    return "crm_resource --wait", shlex.join(["crm_resource", "--cleanup", "--resource", resource, "--node", node])
+
+
 def modify(xml: str) -> str:
     """Return a cibadmin command that merges the XML into the CIB element named by its outermost tag."""
     return shlex.join(["cibadmin", "--modify", "--xml-text", xml])
@@ -179,13 +188,7 @@ class Commands(NamedTuple):
         return self._pcs_or_plain(("resource", "restart", resource, node), plain)
 
     def cleanup(self, resource: str, node: str) -> str:
-        """Return the command that clears a resource's failures on a node, once Pacemaker is idle.
-
-        A cleanup just before a start ends Pacemaker's controller (food/install/agent_launcher.py). pcs takes so long to
-        load that a restart could begin between the wait and its cleanup.
-        """
-        cleanup = shlex.join(["crm_resource", "--cleanup", "--resource", resource, "--node", node])
-        return join_commands("crm_resource --wait", cleanup)
+        return join_commands(*cleanup_steps(resource, node))
 
     def delete_location(self, constraint: str) -> str:
         plain = shlex.join(["cibadmin", "--delete", "--xml-text", f'<rsc_location id="{constraint}"/>'])

@@ -77,12 +77,17 @@ def reached_fail_limit(cib: Cib, resource: Resource, node: str) -> bool:
     return sum(map(score, counts)) >= resource.migration_threshold
 
 
+def needs_cleanup(cib: Cib, resource: Resource, node: str) -> bool:
+    """Return whether a failure keeps the resource off the node until a cleanup."""
+    return hard_failure(cib, resource, node) is not None or reached_fail_limit(cib, resource, node)
+
+
 def has_failed(cib: Cib, resource: Resource, node: str) -> bool:
     """Return whether the resource's last start on the node failed, or a failure keeps it off that node."""
     starts = [op for op in _operations(cib, resource, node) if op.get("operation") == "start"]
     if starts and starts[-1].get("rc-code") != OCF_SUCCESS:
         return True
-    return hard_failure(cib, resource, node) is not None or reached_fail_limit(cib, resource, node)
+    return needs_cleanup(cib, resource, node)
 
 
 def exit_reason(cib: Cib, resource: Resource, node: str) -> str:

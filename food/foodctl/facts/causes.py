@@ -241,9 +241,9 @@ def of_node(facts: Facts, resource: Resource, node: str) -> list[Condition]:
 
 def failure(facts: Facts, resource: Resource, node: str) -> Condition | None:
     """Return a health condition for a failure that keeps the resource off the node until a cleanup, or None."""
-    hard = instances.hard_failure(facts.cib, resource, node)
-    if hard is None and not instances.reached_fail_limit(facts.cib, resource, node):
+    if not instances.needs_cleanup(facts.cib, resource, node):
         return None
+    hard = instances.hard_failure(facts.cib, resource, node)
     reason = printable(instances.exit_reason(facts.cib, resource, node), REASON_CHARS_MAX)
     is_missing = hard is not None and hard.get("rc-code") == instances.OCF_ERR_INSTALLED
     code = Code.NOT_INSTALLED if is_missing else Code.INSTANCE_FAILED
