@@ -9,12 +9,12 @@ from food.conditions.entry import Entry, Kind
 from generators import markdown
 
 INTRODUCTION = """\
-food reports these conditions in the node attribute `food-state`, in `foodctl status`, `check` and `doctor`, in the
-metrics and in the log.
+`foodctl status`, `check`, `doctor`, the log and the node attribute `food-state` report a condition as a message. The
+JSON output, the attribute `food-problems` and the metrics have its code. Programs should decide by the code, because
+messages may be reworded.
 
-Programs should decide by a condition's code, because messages may be reworded. Each meaning begins with the words by
-which you can recognize the message, in which capitals stand for values. The message that food reports goes on with the
-remedy, if there is one that can work at that time.
+To look up a message, search for its first words, without names and numbers. The remedy is only in the message itself.
+A few messages have no fixed words, so take their code from `foodctl status --output json`.
 
 Any condition that stops the primary's writes is reported as critical, whatever its severity here.
 """
@@ -32,9 +32,10 @@ TITLES = {
 def meaning(entry: Entry) -> str:
     """Return an entry's message without its remedy, followed by its explanation."""
     explanation = markdown.from_handbook_root(entry.doc)
-    if entry.message.startswith("{detail}"):  # the reporting process supplies the words
+    if entry.message == "{detail}":  # the reporting process supplies the words
         return explanation
-    message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), OPTIONAL.sub("", entry.message)).replace("`", "")
+    template = OPTIONAL.sub("", re.sub(r"^\{detail\}", "…", entry.message))
+    message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), template).replace("`", "")
     return f"`{message}`. {explanation}".rstrip()
 
 
