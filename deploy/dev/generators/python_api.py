@@ -40,13 +40,15 @@ SECTIONS: dict[str, list[Any]] = {
     "Testing": [testing.temporary_store, testing.TemporaryStore],
     "Exceptions": [item for item in vars(client).values() if isinstance(item, type) and issubclass(item, Exception)],
 }
-PLUMBING_INTRODUCTION = """\
+PLUMBING = """\
 ## Plumbing for foodctl
 
-foodctl uses these methods and types to back up and restore the data, and to change the members. Applications do not
-need them. Prefer [foodctl's commands](foodctl.md), which add checks that these methods lack.
+foodctl backs up and restores the data, and changes the members, with further methods of `Client`. Applications do not
+need them. Prefer [foodctl's commands](foodctl.md), which add checks that these methods lack. Python's `help` describes
+them and their types:
 
-### Further methods of `Client`
+- Methods: {methods}.
+- Types: {types}.
 """
 PLUMBING_METHODS = {
     *("export_pieces", "keep_export", "export_with_users", "users_ever_changed", "raise_revision", "import_step"),
@@ -76,6 +78,7 @@ GUIDE_EXAMPLES = {
     "watch": "applications.md#watch-for-changes",
     "mirror": "applications.md#keep-a-local-copy-of-keys",
     "transact": "applications.md#read-modify-and-write",
+    "txn": "applications.md#change-several-keys-in-a-transaction",
     "lease": "applications.md#let-a-key-expire",
     "queue": "applications.md#run-a-work-queue",
     "lock": "applications.md#take-a-lock-in-python",
@@ -134,15 +137,11 @@ def signature(name: str, function: Callable[..., Any]) -> str:
     return markdown.code_block(f"{name}({inside}){result}", "python")
 
 
-def members(cls: type, *, plumbing: bool = False) -> Iterator[str]:
-    """Yield the blocks for a class's documented public methods and properties, base classes first.
-
-    With `plumbing`, yield only the client's methods in PLUMBING_METHODS, and otherwise all others.
-    """
+def members(cls: type) -> Iterator[str]:
+    """Yield the blocks for a class's documented public methods and properties, base classes first."""
     own = [base for base in reversed(cls.__mro__) if base.__module__.startswith("food.")]
     for name, member in {name: member for base in own for name, member in vars(base).items()}.items():
-        is_plumbing = cls is client.Client and name in PLUMBING_METHODS
-        if is_plumbing != plumbing:
+        if cls is client.Client and name in PLUMBING_METHODS:
             continue
         is_property = isinstance(member, property | functools.cached_property)
         is_public = not name.startswith("_") and name not in INTERNAL
@@ -170,6 +169,7 @@ def reference_page() -> str:
     blocks = [INTRODUCTION]
     for title, items in SECTIONS.items():
         blocks += [f"## {title}", *(block for item in items for block in entry(item))]
-    blocks += [PLUMBING_INTRODUCTION, *members(client.Client, plumbing=True)]
-    blocks += [block for item in PLUMBING_TYPES for block in entry(item)]
+    methods = ", ".join(f"`{name}`" for name in sorted(PLUMBING_METHODS))
+    types = ", ".join(f"`{item.__name__}`" for item in PLUMBING_TYPES)
+    blocks.append(PLUMBING.format(methods=methods, types=types))
     return markdown.page("Python API", "the docstrings in food/client", *blocks)
