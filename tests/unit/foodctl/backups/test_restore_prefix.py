@@ -122,10 +122,15 @@ def test_interrupted_at_any_request_it_is_finished_without_the_history_and_undon
         world.reset()
         printed.clear()
         reached.clear()
+        code = None
         with at_point(point, interrupt), suppress(Killed):
-            assert world.foodctl(*world.command).code != 3 or world.keys == WRONG | OTHER
+            code = world.foodctl(*world.command).code
+        assert code != 3 or world.keys == WRONG | OTHER
         if not reached:
             break
+        if code == 0:  # the error has hit the notice for the history, which a restore does without
+            assert world.keys == GOOD | OTHER and not [*world.here.glob("*unfinished")]
+            continue
         if world.keys == WRONG | OTHER:
             world.foodctl(*world.command, code=0)
             assert world.keys == GOOD | OTHER
