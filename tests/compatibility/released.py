@@ -21,6 +21,7 @@ NINTH = SAMPLES / "4bd77a8f"  # 0.8.0
 TENTH = SAMPLES / "0846dc93"  # 0.9.0
 ELEVENTH = SAMPLES / "e3503b8b"  # 0.10.0
 TWELFTH = SAMPLES / "5837e3a7"  # 0.11.0
+THIRTEENTH = SAMPLES / "20f0875f"  # 0.12.0
 PREVIOUS_SAMPLE = SAMPLES / "71263989"  # the only one with interface.json and names.json
 ANSWER_MS = int(HANG_TIMEOUT_S * 1000)
 

@@ -129,6 +129,7 @@ def store(
     long=False,
     grant=False,
     ordered=False,
+    version=0,
 ):
     try:
         from support.daemons import Cluster
@@ -139,7 +140,7 @@ def store(
     except ImportError:
         # The first release has no such constant, and later ones moved it. This keeps the imported name's spelling.
         LOG_VERSION = 9 if grant else 8 if long else 7 if witness else 6 if owners else 5 if replaced else 1  # noqa: N806
-        LOG_VERSION = 10 if ordered else LOG_VERSION  # noqa: N806
+        LOG_VERSION = version or LOG_VERSION  # noqa: N806
 
     log_version = LOG_VERSION if users or replaced or owners or long else min(LOG_VERSION, 3)  # others are on demand
     options = {"program": ("-c", DAEMON_WITH_WITNESS)} if witness else {}
@@ -272,7 +273,7 @@ def store_with_replacement(sample):
 
 
 def store_with_ordered_replacement(sample):
-    store(sample, replaced=True, ordered=True)
+    store(sample, replaced=True, ordered=True, version=10)
 
 
 # --- Other files ---
@@ -1097,6 +1098,445 @@ def poll_reply_with_last_run(sample):
     runs = {"last_run": LastRun("crashed", 1), "last_service": LastRun("stopped", 2, "requested")}
     reply = reply._replace(sync_ms=200, stranded=("food-vip",), is_watched=True, **runs)
     (sample / "poll-reply").write_bytes(encode("cluster", Member("n2", "store"), reply))
+
+
+# --- From 0.12.0 on ---
+
+ETCD_PORT = 21_355
+LONGEST_KEY = b"long/".ljust(8 * 1024, b"k")
+KILL_IMPORT_BEFORE_END = """
+from food import Client
+send = Client.import_step
+Client.import_step = lambda client, step, *args: os._exit(137) if step == "end" else send(client, step, *args)
+"""
+KILL_PREFIX_RESTORE = """
+from food import Client
+from food.foodctl.backups import restore_prefix
+restore_prefix.TXN_PARTS_MAX = 1
+txn = Client.txn
+Client.txn = lambda *args: (txn(*args), os._exit(137))
+"""
+
+
+def describe_state(local):
+    """Return all that a `ReplicaState` has replicated. test_stored.py calls this with today's food."""
+    state = local.state
+    leases = sorted(state.leases.items())
+    found = {
+        "members": local.committed_members,
+        "state": [state.applied, state.revision, state.compacted, state.log_version, f"{state.hash:016x}"],
+        "rows": [[key, *row.stored] for key, row in sorted(state.rows.items())],
+        "lease_count": len(leases),
+        "leases": [[number, one.ttl_ms, *one.owner, one.checkpoint_ms] for number, one in leases[:10]],
+        "users": state.access.table.to_wire(),
+        "results": [[number, [*one.results.values()]] for number, one in sorted(state.sessions.items())],
+        "import": state.imported,
+        "acts": state.trail.acts,
+        "deletions": state.trail.deletions,
+        "notice": state.trail.notice,
+        "timeline": local.promotion_history,
+    }
+    return json.loads(json.dumps(found, default=lambda data: data.decode("latin-1")))
+
+
+def freeze_state(directory, data_dir, local):
+    compress_store(data_dir, directory / "n1")
+    write_fields(directory / "state.json", describe_state(local))
+
+
+def flush_and_freeze_state(directory, node):
+    """Kill a daemon once its tables hold all of its log, and freeze its store with the state in those tables."""
+    from support.daemons import on_disk, recovered
+
+    from food.core.environment import Environment
+    from food.core.raft.replica_state import ReplicaState
+
+    on_disk(node.data_dir, lambda found: found.state.applied == found.log.last.index)
+    node.kill()
+    compress_store(node.data_dir, directory / "n1")
+    local = ReplicaState(recovered(node), "sample", Environment(("n1",), 1_500, log_version=10))
+    write_fields(directory / "state.json", describe_state(local))
+    return local.state
+
+
+def store_of_version_10(sample):
+    store(sample, history=True, users=True, grant=True, version=10)
+
+
+@contextmanager
+def stamping_node():
+    """Yield a node without a daemon, and a function that runs a command on it and returns the result."""
+    from support.commands import command
+    from support.scrubbed_node import ScrubbedNode
+
+    from food.core.state.callers import ROOT
+
+    def run(op, *args, by=ROOT, boot=b"", status=0, **session):
+        node.result = None
+        node.replica.propose("request", command(op, *args, **session), by, boot)
+        while node.result is None:
+            node.iterate(1)
+        assert node.result.status == status, (op, node.result)
+        return node.result.value
+
+    with tempfile.TemporaryDirectory(prefix="food-") as name, ScrubbedNode(Path(name)) as node:
+        node.local.origin_of = lambda _: (1000 * NOW_S + node.now_ms, "192.0.2.7")
+        node.replica.environment = node.replica.environment._replace(fenced_prefixes=(b"lock",))
+        yield node, run
+
+
+def audited_store(sample):
+    """Write a store with every act that a command can be, and with the other new commands and records of version 10."""
+    from food.conditions.acts import WORDS
+
+    with stamping_node() as (node, run):
+        add_restores(run)
+        add_certificate_and_user_changes(run)
+        add_checkpoints(node, run)
+        add_timeline_rows(node)
+        run("notice", "switchover", "n1", 30_000)
+        node.flush()
+        trail = node.local.state.trail
+        assert {act.action for act in trail.acts + trail.deletions} == WORDS.keys() - {"add_member", "remove_member"}
+        freeze_state(sample / "audited", node.store.path.parent, node.local)
+
+
+def add_restores(run):
+    """Give up an import and a replacement, finish one of each, and delete a range."""
+    none, rows = msgpack.packb([]), msgpack.packb([[b"old", b"v", 3, 2, 2, 0]])
+    run("import_begin", "given up", 1, 0, 4, 10, b"")
+    run("import_give_up")
+    run("import_begin", "finished", 1, 0, 4, 10, b"")
+    run("import_rows", "finished", none, rows)
+    run("import_end", "finished")
+    attempt = run("replace_begin", 0, False, "given up", 3, 6, 20)
+    revision = run("replace_give_up", attempt)
+    attempt = run("replace_begin", attempt, False, "finished", 3, 6, 20)
+    run("replace_saved", attempt, revision, 1, 4, "former", b"n1:/root/former.backup")
+    run("replace_clear", attempt)
+    run(
+        "replace_rows", attempt, 0, msgpack.packb([[b"a", b"v", 2, 5, 3], [b"b", b"v", 0, 6, 1], [b"c", b"v", 1, 7, 2]])
+    )
+    run("replace_end", attempt)
+    run("partial_restore", 2)
+    run("txn", [], [["del", b"b", b"d"]], [])
+
+
+def add_certificate_and_user_changes(run):
+    """Make each change of users, and let a certificate write the longest key before and after its revocation."""
+    from food.core.state.callers import NODE, Caller
+
+    key_hash = b"the hash of a certificate's key."
+    certificate = Caller.of(NODE, key_hash)
+    run("auth", "load", [msgpack.packb([False, 1, [["root", b"", 0, ["root"], []]], []])])
+    for name in ("gone", "billing"):
+        run("auth", "add_role", [name])
+        run("auth", "add_user", [name, b""])
+        run("auth", "grant", [name, LONGEST_KEY, b"", 2])
+        run("auth", "grant_role", [name, name])
+    run("auth", "set_password", ["gone", b"a hash"])
+    run("auth", "revoke", ["gone", LONGEST_KEY, b""])
+    run("auth", "revoke_role", ["gone", "gone"])
+    run("auth", "delete_user", ["gone"])
+    run("auth", "delete_role", ["gone"])
+    run("auth", "add_key", ["billing", key_hash])
+    session = run("open", by=certificate)
+    run("put", LONGEST_KEY, b"permitted", by=certificate, session=session, seq=1)
+    run("put", b"a", b"not permitted", by=certificate, session=session, seq=2, status="denied")
+    run("auth", "remove_key", ["billing", key_hash])
+    run("put", LONGEST_KEY, b"revoked", by=certificate, session=session, seq=3, status="denied")
+    run("auth", "enable", [])
+    run("auth", "disable", [])
+
+
+def add_checkpoints(node, run):
+    """Let four leases get a checkpoint, and renew the last. Two share a record, and one has an owner."""
+    leases = node.local.state.leases
+    for number, boot in ((1, b""), (-1, b""), (2, b"a boot's token.."), (3, b"")):
+        run("grant", number, 3_600_000, boot=boot)
+        run("txn", [], [["put", b"lock %d" % number, b"held", number]], [], boot=boot)
+    while not all(lease.checkpoint_ms for lease in leases.values()):
+        node.iterate(1_000)
+    node.replica.read("request", "renew", [3], node.now_ms)
+    node.iterate(1)
+    assert leases[2].owner.boot and not leases[3].checkpoint_ms
+
+
+def add_timeline_rows(node):
+    """Append made-up rows with the new kind, and with each new cause and detail."""
+    from food.conditions.timeline import Cause, Event, EventKind, Purpose
+    from food.core.raft.promotions import pack_event
+
+    refusals = (Cause.RESTORE, Cause.DISK_FULL, Cause.QUOTA, Cause.CERTIFICATE)
+    reasons = [(EventKind.REFUSAL, cause, "n1", "") for cause in refusals]
+    reasons += [(EventKind.ALONE, Cause.DRILL, "n2", ""), (EventKind.ALONE, Cause.STOPPED, "n2", Purpose.RESTART)]
+    reasons += [(EventKind.PAUSE, Cause.CRASHED, "n2", "out of memory")]
+    for number, reason in enumerate(reasons, 1):
+        row = Event(1, "n1", "", "", 1000 * NOW_S, -1, number, 1, *reason, 1_500)
+        node.replica.primary.append_no_op(pack_event(row))
+    node.iterate(1)
+
+
+def store_beyond_former_limits(sample):
+    """Write a log that exceeds each limit that version 10 has raised. The tables are empty, as before a flush."""
+    from food.core.raft.replica_state import ReplicaState
+
+    leases = [[number, 3_600_000] for number in range(1, 16_003)]
+    rows = [[b"%06d" % number, b"", 3, 2, 1, 0 if number > 10_000 else 1] for number in range(110_002)]
+    with mock.patch.object(ReplicaState, "_flush"), stamping_node() as (node, run):
+        run("import_begin", "large", len(rows), len(leases), 6 * len(rows), 10, b"")
+        for at in range(0, len(leases), 4_000):
+            run("import_rows", "large", msgpack.packb(leases[at : at + 4_000]), msgpack.packb([]))
+        for at in range(0, len(rows), 4_000):
+            run("import_rows", "large", msgpack.packb([]), msgpack.packb(rows[at : at + 4_000]))
+        run("import_end", "large")
+        run("grant", 16_003, 3_600_000)
+        run("revoke", 1)
+        assert run("txn", [["version", "=", 0, b"absent"]], [["del", b"0", None]], [])[2] == [100_001]
+        node.store.database.checkpoint()
+        node.store.close()
+        freeze_state(sample / "large", node.store.path.parent, node.local)
+
+
+def store_with_changed_members(sample):
+    """Write a store from whose three members an operator has removed n3, and then added its new store."""
+    from support.daemons import client, report, serving
+    from support.waiting import eventually
+
+    from food import Refused
+
+    def change(op):
+        with suppress(Refused):  # until the primary has heard from that store
+            number = report(n1, True)["self"]["member_list"]
+            return operator.change_members(number, op, "n3", report(n3, True)["self"]["store"])
+
+    with serving(3, PORT) as cluster, client(cluster, "n1") as operator:
+        n1, _, n3 = cluster
+        eventually("the log's version rises", operator.revision)
+        eventually("n3 is removed", lambda: change("remove"))
+        n3.wipe()
+        n3.start()
+        eventually("n3 is added", lambda: change("add"))
+        state = flush_and_freeze_state(sample / "members", n1)
+    assert [act.action for act in state.trail.acts] == ["remove_member", "add_member"]
+
+
+def request_bootstrap_for_restore(cluster):
+    from support.daemons import client
+    from support.waiting import eventually
+
+    from food import FoodError
+
+    def is_accepted(node):
+        with suppress(FoodError):  # until the node has seen that nobody writes the witness's record
+            operator.found_cluster(node.endpoint, [*cluster.nodes], for_restore=True)
+            return True
+
+    with client(cluster) as operator:
+        for node in cluster:
+            eventually("the bootstrap is accepted", lambda node=node: is_accepted(node))
+    cluster.promote("n1")
+
+
+def store_that_awaits_restore(sample):
+    """Write the store of a pair that has replaced a lost one at its witness, and the record that it writes first."""
+    from support.daemons import recovered
+    from support.witness import WitnessHost
+
+    from food.shared.wire.witness import Record, pack_record
+
+    with WitnessHost(WITNESS_PORT) as host, witnessed_pair(host.add_by_command("lost")) as pair:
+        for node in pair:
+            node.wipe()
+        for node in pair:
+            node.start()
+        request_bootstrap_for_restore(pair)
+        assert flush_and_freeze_state(sample / "awaiting", pair["n1"]).imported.is_awaited
+        cluster = recovered(pair["n1"]).log.members.cluster
+    (sample / "awaiting/witness-record").write_bytes(pack_record(Record(cluster)))
+
+
+def interrupted_awaited_import(sample):
+    """Write a backup with two lines of leases, and a new cluster that has awaited it and lacks only the last step."""
+    from support.daemons import Cluster
+
+    directory = sample / "importing"
+    directory.mkdir()
+    with new_primary() as (_, socket, client):
+        for number in (7, 8, 9):
+            client.put(b"lock %d" % number, b"held", lease=client.grant(3_600, number=number))
+        client.put(LONGEST_KEY, b"long")
+        expected = {"users": add_keys_and_users(client)["users"]}
+        export = client.export_pieces(whole=True)
+        expected |= {"rows": [row for rows in export.pieces for row in rows], "leases": sorted(export.leases)}
+        prelude = "from food.foodctl.backups import file\nfile.LINE_LEASES = 2"
+        run_foodctl("--endpoints", socket, "backup", directory / "food.backup", prelude=prelude)
+    write_fields(directory / "expected.json", expected)
+    cluster = Cluster(2, PORT)
+    del cluster.nodes["n2"]  # Corosync still lists it, so n1 does not bootstrap by itself
+    with cluster:
+        request_bootstrap_for_restore(cluster)
+        del os.environ["FOOD_KEY_FILE"]
+        restore = "--endpoints", cluster["n1"].socket_path, "restore", directory / "food.backup"
+        run_foodctl(*restore, prelude=KILL_IMPORT_BEFORE_END, code=137)
+        assert flush_and_freeze_state(directory, cluster["n1"]).imported.was_awaited
+
+
+def interrupted_prefix_restore(sample):
+    """Write a store in which `restore --prefix` has brought back one of two keys, and the files that it has saved."""
+    files = sample / "prefix/files"
+    files.mkdir(parents=True)
+    with new_primary() as (node, socket, client):
+        revision = [client.put(key, b"good") for key in (b"app/a", b"app/b")][-1]
+        for key in (b"app/a", b"app/b"):
+            client.put(key, b"bad")
+        restore = "--endpoints", socket, "restore", "--prefix", "app/", "--rev", revision, "--yes"
+        run_foodctl(*restore, prelude=SAVE_ON_N1.format(str(files)) + KILL_PREFIX_RESTORE, code=137)
+        client.compact(client.revision())  # only the saved source has that revision now
+        kill_and_freeze(files.parent, node, {"revision": revision})
+
+
+def nightly_backup(sample):
+    """Write a nightly backup with its status file, the status of a schedule that the CIB records, and a snapshot."""
+    from food.foodctl.backups import alarm, directory, nightly
+    from food.foodctl.command_line import main
+
+    backups = sample / "nightly"
+    with (
+        new_primary() as (node, socket, client),
+        mock.patch("socket.gethostname", return_value="n1.example.org"),
+        mock.patch.dict(os.environ, FOOD_ENDPOINTS=socket),
+        mock.patch.object(alarm, "BACKUP_STATUS_FILE", f"{sample}/{{}}.backup-note"),
+        mock.patch.object(alarm, "NIGHTLY_STATUS_FILE", f"{sample}/{{}}.backup-nightly"),
+        mock.patch.object(alarm, "local_clones", return_value=["food"]),
+        mock.patch.object(nightly, "_clones_to_back_up", return_value=["food"]),
+        mock.patch.object(directory, "MOUNT_RECORD", f"{node.run_dir}/mounts"),
+        mock.patch("food.foodctl.backups.rotation.make_client", lambda _: type(client)([socket], 60)),
+    ):
+        client.put(b"lamp", b"on")
+        assert main(["backup", "--nightly", "--keep", "14", str(backups)]) == 0
+        with mock.patch("time.time", return_value=NOW_S):
+            alarm.Alarm(argparse.Namespace(id="food", overdue_h=26, nightly=False)).succeed(26, is_recorded=True)
+        run_foodctl("backup", "--format", "etcd", node.run_dir / "etcd.db")
+        (sample / "etcd.db.xz").write_bytes(lzma.compress((node.run_dir / "etcd.db").read_bytes()))
+        write_fields(sample / "etcd.json", {"cluster": client.status().best_informed.cluster})
+    for lock in backups.glob(".*lock"):
+        lock.unlink()
+
+
+def credentials_and_gateway(sample):
+    """Write a user's credentials, the store that knows them, and the files that the node keeps beside that store."""
+    from support.credentials import foodctl_on
+    from support.real_node import RealNode
+    from support.waiting import eventually
+
+    gateway = {"etcd_port": ETCD_PORT, "etcd_cert": "auto", "etcd_local": "certificate", "etcd_hosts": "a.example"}
+    gateway |= {"etcd_tls12": "true", "etcd_progress_s": 30, "metrics_port": ETCD_PORT - 1}
+    with tempfile.TemporaryDirectory(prefix="food-") as name, closing(RealNode(Path(name))) as node:
+        secret = Path(node.environment["OCF_RESKEY_key_file"])
+        secret.chmod(0o600)
+        secret.write_bytes(SECRET)
+        node.up(**{f"OCF_RESKEY_{name}": str(value) for name, value in gateway.items()})
+        with node.client() as client:
+            eventually("the log's version rises", client.revision)
+            client.put(b"billing/lamp", b"on")
+        foodctl_on(node, "user", "add", "billing", "--read", "billing/", "--credentials", sample / "credentials")
+        for suffix in ("gateway", "parameters", "secret-in-use"):
+            eventually(suffix, Path(name, f"data.{suffix}").exists)
+            shutil.copyfile(Path(name, f"data.{suffix}"), sample / f"food.{suffix}")
+        node.close()
+        compress_store(node.data_dir, sample / "billing")
+
+
+def last_good_config_with_invalid_gateway(sample):
+    (directory := sample / "invalid-gateway").mkdir()
+    (directory / "food.toml").write_text('log_level = "notice"\netcd_port = 2379\netcd_local = "certificat"\n')
+    persist_last_good(directory, config=str(directory / "food.toml"))
+
+
+def unsaved_secret(sample):
+    """Write the mark that a guardian leaves if it cannot copy its new secret."""
+    from food.guardian import secret_change
+    from food.guardian.startup.preflight import keys_packet
+
+    given = {"id": "food", "run_dir": "/run/sample", "data_dir": str(sample / "food")}
+    secret = b"Another secret. " + SECRET, "/etc/food/new-secret"
+    with (
+        mock.patch.object(secret_change, "read_secret", return_value=secret),
+        mock.patch.object(secret_change, "replace_copy", side_effect=OSError(30, "Read-only file system")),
+    ):
+        secret_change.SecretChange(given, None, None, print)._save(keys_packet(secret, "food"))
+
+
+def witness_in_use(sample):
+    """Write a witness's line, and a node's copy of the file that the line stands for."""
+    from support.witness import WitnessHost
+
+    from food.guardian.witness_watch import WitnessWatch
+    from food.shared.security.witness_line import format_line
+
+    with WitnessHost(WITNESS_PORT) as host:
+        file = host.add_by_command("sample")
+        watch = WitnessWatch(str(host.root / "data"), str(sample / "food.witness-in-use"))
+        watch.configure(str(host.root / "sample"), may_be_incomplete=False)
+        watch.set_id_in_use(file.id)
+        watch._read_both(has_addresses=False)
+    (sample / "witness-line").write_text(format_line(file) + "\n")
+
+
+def unfinished_reinit(sample):
+    """Write a data directory in which `foodctl reinit` has set aside a second store, and was then interrupted."""
+    from food.daemon.storage.store import Store
+    from food.foodctl.reinit.data_directory import DataDirectory
+
+    with tempfile.TemporaryDirectory(prefix="food-") as name:
+        (data := Path(name, "data")).mkdir()
+        for _ in range(2):
+            Store(data, "n1").close()
+            location = DataDirectory(data, Path(name, "run")).set_store_aside("a sample")
+            compress_store(location, sample / "reinit" / location.name)
+        shutil.copyfile(data / "reinit-unfinished", sample / "reinit/reinit-unfinished")
+
+
+def node_attributes(sample):
+    """Write a CIB with n1's result of a drill, and made-up values of the new attributes that other nodes read."""
+    from food.alert import facts
+    from food.alert.record import SharedRecord
+    from food.conditions import timeline
+    from food.foodctl.drill import report
+    from food.guardian import secret_change
+    from food.guardian.startup.preflight import keys_packet
+    from food.pacemaker import cli
+    from food.pacemaker.facts.drill_result import Result, Verdict
+
+    path, root = sample / "cib.xml", ElementTree.fromstring(DRILLED_CIB)
+    root.attrib |= {"validate-with": "none", "admin_epoch": "0", "epoch": "1", "num_updates": "0"}
+    status = ElementTree.SubElement(root, "status")
+    ElementTree.SubElement(status, "node_state", id="1", uname="n1")
+    path.write_bytes(ElementTree.tostring(root))
+
+    names = [keys_packet((secret, "a file"), "food")["name"] for secret in (SECRET, SECRET[::-1])]
+    row = timeline.Event(1, "n1", "", "", 1000 * NOW_S, -1, 1, 1, "alone", "drill", "n2", "", 1_500)
+    transient = {
+        timeline.ATTRIBUTE.format(resource="food"): timeline.format_attribute([row]),
+        secret_change.ATTRIBUTE.format("food"): secret_change.NodeKeys(*names, True, NOW_S).format(),
+        secret_change.FORCE_ATTRIBUTE.format("food"): names[1],
+    }
+    with (
+        mock.patch.object(cli, "environment", return_value=cli.environment() | {"CIB_file": str(path)}),
+        mock.patch.object(report, "_may_have_older_member", return_value=False),
+    ):
+        report._write_result(mock.Mock(local="n1"), Result(Verdict.PASSED, NOW_S, "digest", off_s=12.5))
+        for name, value in transient.items():
+            cli.run("crm_attribute", "--node=n1", "--lifetime=reboot", f"--name={name}", f"--update={value}")
+
+    # These are private, so they never reach the CIB.
+    with mock.patch.object(cli, "run") as run:
+        shared = SharedRecord("food", "ops@example.org", "n1")
+        shared.write({f"{facts.ABSENT}@n2": facts.NOTED, facts.SEVERITY: facts.CRITICAL}, ["n1"])
+        shared.report_test("7", "exit status 1")
+    options = [dict(word.split("=", 1) for word in call.args if "=" in word) for call in run.call_args_list]
+    write_fields(sample / "mail-attributes.json", {one["--name"]: one["--update"] for one in options})
 
 
 if __name__ == "__main__":
