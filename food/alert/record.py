@@ -2,6 +2,8 @@
 
 Both use private node attributes, which Pacemaker's attribute manager replicates, but does not write to the CIB. It
 forgets a node's values when that node leaves, so each node has a copy of the record.
+
+Stored format: the private node attributes `food-mailed-*`, `food-mailer-*`, `food-mailing-*` and `food-mail-tested-*`.
 """
 
 from __future__ import annotations

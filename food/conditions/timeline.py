@@ -3,6 +3,8 @@
 Invariant: each promotion, each time on one disk, and each time from PAUSE_MS_MIN on in which writes wait or are refused
 leaves a row that says when, how long, and why. The cause is what a part of food knew, or else "unknown".
 food/daemon/timeline writes the rows, and food/core/raft/promotions.py keeps them.
+
+Stored format: the rows, in the store and in the transient node attribute `#food-timeline`.
 """
 
 from __future__ import annotations

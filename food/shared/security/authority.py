@@ -7,6 +7,8 @@ Invariant: no certificate from here stops a client by its dates, whatever the cl
 when the daemon no longer knows its public key.
 
 The library cryptography costs 11 MiB and 60 ms, so only the functions that need it import it.
+
+Stored format: the CA's key and name, and the hash of a public key, on which issued credentials depend.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The line is `food-witness/HOST:PORT/DIGITS`. The digits are the witness's ID, the two keys, and a CRC-32 of all that
 comes before it, in hexadecimal. Their number is fixed, so the line's end is known even amid other text.
+
+Stored format: the witness's line, with the prefix `food-witness/`.
 """
 
 import re
