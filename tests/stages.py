@@ -69,10 +69,10 @@ PROCESSES = Stage("processes", f"{PROCESS_TESTS} -m 'not alone'", has_own_networ
 ALONE = Stage("alone", f"{PROCESS_TESTS} -m alone", has_own_network=True)
 INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
 THREE_NODES = cluster("three-nodes", "three_nodes and not alone")
-CLUSTER_ALONE = cluster("cluster-alone", "three_nodes and alone")
-TWO_NODES = cluster("two-nodes", "two_nodes")
-DEFAULT_PAIR = cluster("default-pair", "default_pair")
-OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or default_pair or kubernetes)")
+TWO_NODES = cluster("two-nodes", "two_nodes and not alone")
+DEFAULT_PAIR = cluster("default-pair", "default_pair and not alone")
+OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or default_pair or kubernetes or alone)")
+CLUSTER_ALONE = cluster("cluster-alone", "alone")
 KUBERNETES = cluster("kubernetes", "kubernetes")
 MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
 NEWEST_PYTHON = replace(

@@ -1,6 +1,7 @@
 """A cache's 200,000 leases on the default pair."""
 
 import pytest
+from cluster.takeovers import wait_takeover_ready
 from lab import packages
 from support.many_leases import PREFIX, copy_with_ttl, lease_ids, read_backup, write_backup
 from support.marks import only_long
@@ -28,6 +29,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.alone  # a node that starves during the restore is dropped from the pair, as a slow one must be
 @pytest.mark.timeout(900)
 def test_many_leases_survive_a_failover_a_backup_and_a_restore_and_then_expire_together(ready_pair):
     lab, lost = ready_pair.lab, ready_pair.primary()
@@ -47,6 +49,7 @@ def test_many_leases_survive_a_failover_a_backup_and_a_restore_and_then_expire_t
         foodctl("restore", first)
         assert ready_pair.epoch(lost) == epoch
 
+        wait_takeover_ready(ready_pair)
         lab.kill(lost)
         assert ready_pair.wait_primary_not(lost) == node
         epoch = ready_pair.epoch(node)
