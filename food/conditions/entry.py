@@ -121,23 +121,10 @@ class Entry:
 
     The subject of a mail has the `headline`, if the code does not read well, and the `effect` on clients, in which
     {nodes} are the nodes that report it. `part_of` is the code of a worse condition that this one leads to or
-    accompanies. On one node, the two are one problem. If a code has many causes, the subject also has the part of the
-    node's food-state that matches the regular expression `quote`.
+    accompanies. On one node, the two are one problem.
     """
 
-    __slots__ = (
-        "doc",
-        "effect",
-        "headline",
-        "kind",
-        "message",
-        "part_of",
-        "quote",
-        "remedy",
-        "severity",
-        "traits",
-        "witnessed",
-    )
+    __slots__ = ("doc", "effect", "headline", "kind", "message", "part_of", "remedy", "severity", "traits", "witnessed")
 
     def __init__(
         self,
@@ -152,7 +139,6 @@ class Entry:
         headline: str = "",
         effect: str = "",
         part_of: str = "",
-        quote: str = "",
     ) -> None:
         self.kind = kind
         self.severity = severity
@@ -164,7 +150,6 @@ class Entry:
         self.headline = headline
         self.effect = effect
         self.part_of = part_of
-        self.quote = quote
 
     @property
     def template(self) -> str:
