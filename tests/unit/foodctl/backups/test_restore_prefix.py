@@ -181,6 +181,9 @@ def test_missing_keys_of_a_prefix_are_ordinary_writes_that_can_be_undone(world):
         ("/service/main/config", b"{}", ["Patroni"]),
         ("/db/main/initialize", b"7", ["Patroni"]),
         ("/registry/example.com/lamps/a", b"{}", ["Kubernetes"]),
+        ("/app/config", b"{}", []),
+        ("/db/main/config", b'{"loop_wait":10,"pause":true}', ["Patroni"]),
+        ("/kube/example.com/lamps/a", b'{"apiVersion":"example.com/v1","kind":"Lamp"}', ["Kubernetes"]),
         ("/kube/pods/a", b"k8s\0", ["Kubernetes"]),
     ],
 )
