@@ -55,8 +55,8 @@ def add_commands(commands: Commands) -> None:
         do_check,
         "Prints one line for monitoring systems, with the exit codes of Nagios: 0 (OK); 1 (WARNING) if food "
         "serves but is degraded, for example by a missing member; 2 (CRITICAL) if no primary serves, commits are "
-        "stalled, an etcd import is unfinished, the quota is reached, the primary's disk is full or a certificate has "
-        "expired; 3 (UNKNOWN).",
+        "stalled, an unfinished restore blocks requests, the quota is reached, the primary's disk is full or a "
+        "certificate has expired; 3 (UNKNOWN).",
     )
 
 
