@@ -37,7 +37,7 @@ EXPLAINED_BY: Mapping[Code, tuple[Code, ...]] = {
     Code.ALONE: (Code.PEER_DOWN, Code.PEER_ON_PROBATION, Code.PEER_AWAY),
     Code.MEMBER_AWAY: (Code.PEER_DOWN,),
     Code.GROWTH_REFUSED: (Code.NO_SPACE,),
-    Code.CERTIFICATE_EXPIRED: (Code.GATEWAY_DEGRADED,),
+    Code.CERTIFICATE_EXPIRED: (Code.GATEWAY_CERTIFICATE_EXPIRED,),
     Code.WITNESS_DIFFERS: (Code.SETTING_REPLACED,),
     Code.BLOCKED_ALONE: (Code.ALONE, Code.PEER_DOWN, Code.PEER_ON_PROBATION, Code.PEER_AWAY),
     Code.BLOCKED_BANNED: (Code.UNPROMOTED_BLOCKED,),
@@ -186,10 +186,6 @@ def _has_same_cause(earlier: Report, later: Report) -> bool:
         return False
     if settings := [one for one in (first, second) if one.code is Code.SETTING_REPLACED]:  # of any parameter or file
         return "witness file " in settings[0].text
-    if {first.code, second.code} == {Code.CERTIFICATE_EXPIRED, Code.GATEWAY_DEGRADED}:  # of any fault of the gateway
-        by_code = {one.code: one.text for one in (first, second)}
-        expired = re.search(r"(\w+) expired on ", by_code[Code.GATEWAY_DEGRADED])
-        return earlier.node == later.node and bool(expired and _names(by_code[Code.CERTIFICATE_EXPIRED], expired[1]))
     if later.lost and second.code.has(Trait.FENCING_FAULT):  # the node that reports its cause may be the other one
         return True
     if earlier.subject and earlier.subject == later.subject:

@@ -6,6 +6,7 @@ import sys
 import time
 
 WARNING_PREFIX = "trouble: "  # shown in the food-state node attribute for as long as it is repeated
+EXPIRED_PREFIX = "expired: "  # the same for the line that names all expired certificates
 NOTICE_PREFIX = "note: "  # written to the log
 EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
 NEAR_LIMITS_PREFIX = "near limits: "  # the shared limits that are near, as JSON; repeated every second

@@ -23,6 +23,8 @@ HEARTBEAT_TIMEOUT_S = 3.5  # then the gateway is killed, so that its clients not
 START_S_MAX = 60.0  # time allowed until the gateway's first heartbeat
 RECOVERED_AFTER_S = 10.0  # a restarted gateway counts as recovered after running this long
 WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repeats every 30 s
+EXPIRED_PREFIX = "expired: "  # the same for the line that names all expired certificates
+WARNING_CODES = {WARNING_PREFIX: Code.GATEWAY_DEGRADED, EXPIRED_PREFIX: Code.GATEWAY_CERTIFICATE_EXPIRED}
 NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
 EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
 NEAR_LIMITS_PREFIX = "near limits: "  # followed by the shared limits that are near, as JSON; repeated every second
@@ -272,9 +274,10 @@ class GatewayProcess:
                 if line.startswith(NOTICE_PREFIX):
                     self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")
                     continue
-                if line.startswith(WARNING_PREFIX):
-                    self.condition = Code.GATEWAY_DEGRADED(detail=line.removeprefix(WARNING_PREFIX))
-                    self._warning_until = now + WARNING_TTL_S
+                for prefix, code in WARNING_CODES.items():
+                    if line.startswith(prefix):
+                        self.condition = code(detail=line.removeprefix(prefix))
+                        self._warning_until = now + WARNING_TTL_S
                 if line != self._last_error:
                     self._last_error = line
                     self._log("warning", f"etcd gateway: {line}")

@@ -64,7 +64,7 @@ def check_would_start(view: ClusterView, nodes: Collection[str]) -> None:
     for node, condition in faults.items():
         # A gateway that has loaded its certificates keeps them if the files become unusable. A new one cannot.
         has_certificates = node in view.daemons and view.daemons[node].expiries
-        if node in nodes and condition.code is Code.GATEWAY_DEGRADED and has_certificates:
+        if node in nodes and condition.code is not Code.GATEWAY_DOWN and has_certificates:
             raise Refused(f"after a restart, {node} might serve no TLS clients: {condition}. {AFTER_REPAIR}")
         if node not in nodes and not {*nodes} <= faults.keys():
             raise Refused(f"etcd's clients could not move to {node} meanwhile: {condition}. {AFTER_REPAIR}")

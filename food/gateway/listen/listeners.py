@@ -23,7 +23,15 @@ from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import ClientTrust, read_crl
 from food.gateway.listen.sockets import BACKLOG, bound, canonical_address, wait_readable
 from food.gateway.listen.tls import ServerContext, context, expiries
-from food.gateway.reports import CERTIFICATES_PREFIX, EXPIRES_PREFIX, INHERITED, NOTICE_PREFIX, WARNING_PREFIX, report
+from food.gateway.reports import (
+    CERTIFICATES_PREFIX,
+    EXPIRED_PREFIX,
+    EXPIRES_PREFIX,
+    INHERITED,
+    NOTICE_PREFIX,
+    WARNING_PREFIX,
+    report,
+)
 from food.shared.net.addresses import is_loopback
 from food.shared.security.x509 import format_date
 
@@ -194,9 +202,9 @@ class Listeners:
             services.expiries.update(found)
             if self._args.beats:
                 report(EXPIRES_PREFIX, json.dumps(found))
-        for name, (_, end) in found.items():
-            if end <= time.time():
-                report(WARNING_PREFIX, f"{name} expired on {format_date(end)}: replace the file")
+        expired = [f"{name} expired on {format_date(end)}" for name, (_, end) in found.items() if end <= time.time()]
+        if expired:
+            report(EXPIRED_PREFIX, " and ".join(expired))
 
     async def _accept_tls(self, listener: socket.socket, policy: ListenerPolicy) -> None:
         """Accept TLS connections, canceling the oldest pending handshake when there are too many.

@@ -68,9 +68,13 @@ def test_of_all_settings_only_a_bad_witness_file_explains_that_the_witness_is_no
 
 
 @pytest.mark.parametrize(
-    ("node", "detail", "count"),
-    [("n1", "etcd_ca expired on X", 1), ("n1", "etcd_cert expired on X", 2), ("n2", "etcd_ca expired on X", 2)],
+    ("node", "code", "count"),
+    [
+        ("n1", Code.GATEWAY_CERTIFICATE_EXPIRED, 1),
+        ("n2", Code.GATEWAY_CERTIFICATE_EXPIRED, 2),
+        ("n1", Code.GATEWAY_DEGRADED, 2),
+    ],
 )
-def test_an_expiry_that_the_gateway_reports_is_not_repeated_as_a_conclusion(node, detail, count):
-    gateway = Report(node, Code.GATEWAY_DEGRADED(detail=detail))
+def test_an_expiry_that_the_gateway_reports_is_not_repeated_as_a_conclusion(node, code, count):
+    gateway = Report(node, code(detail="X"))
     assert len(combine([gateway, Report("n1", Code.CERTIFICATE_EXPIRED(parameter="etcd_ca"))], "n1")) == count

@@ -218,8 +218,10 @@ def test_no_node_restarts_if_its_files_are_known_to_be_unusable(model):
     model.invalid = TEXT
     assert TEXT in restart(code=REFUSED)["error"]
     model.invalid, node = "", model.nodes["n2"]
-    node.condition, node.serves_tls = Code.GATEWAY_DEGRADED(detail=TEXT), True
-    assert TEXT in restart(code=REFUSED)["error"] and not model.stops
+    node.serves_tls = True
+    for code in (Code.GATEWAY_DEGRADED, Code.GATEWAY_CERTIFICATE_EXPIRED):
+        node.condition = code(detail=TEXT)
+        assert TEXT in restart(code=REFUSED)["error"] and not model.stops
 
 
 def test_a_continued_restart_spares_the_last_working_gateway(model):

@@ -12,7 +12,7 @@ import signal
 import pytest
 from support.waiting import eventually
 
-from food.conditions.catalog import Code
+from food.conditions.catalog import Code, Condition
 from food.gateway.reports import LISTENING, NEAR_LIMITS_PREFIX, NOTICE_PREFIX
 from food.guardian import gateway_process
 from food.guardian.controllers.base import Outbox
@@ -63,20 +63,20 @@ def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
 @pytest.mark.parametrize(
     ("lines", "warning"),
     [
-        (["expires: {}", "trouble: expired", "expires: {}"], ""),
-        (["expires: {}", "trouble: expired", "expires: {}", "trouble: the CA too"], "the CA too"),
-        (["trouble: old kernel", "expires: {}"], "old kernel"),
+        (["expires: {}", "expired: both", "expires: {}"], None),
+        (["expires: {}", "expired: both", "expires: {}", "expired: CA"], Code.GATEWAY_CERTIFICATE_EXPIRED(detail="CA")),
+        (["trouble: old kernel", "expires: {}"], Code.GATEWAY_DEGRADED(detail="old kernel")),
     ],
     ids=["renewed", "partly renewed", "first load"],
 )
-def test_renewed_certificates_end_a_warning_that_is_not_repeated(lines: list[str], warning: str) -> None:
+def test_renewed_certificates_end_a_warning_that_is_not_repeated(lines: list[str], warning: Condition | None) -> None:
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None, NO_LOCK)
     command = ["/bin/sh", "-c", 'printf "%s\\n" "$@" >&2; exec sleep 3600', "-", *lines, NOTICE_PREFIX + LISTENING]
     gateway.reconcile(command, 1.0)
     try:
         eventually("it listens", lambda: gateway.reconcile(command, 2.0) or not gateway.is_starting)
         gateway.reconcile(command, 3.0)
-        assert gateway.condition == (Code.GATEWAY_DEGRADED(detail=warning) if warning else None)
+        assert gateway.condition == warning
     finally:
         os.kill(gateway.pid, signal.SIGKILL)
         os.waitpid(gateway.pid, 0)

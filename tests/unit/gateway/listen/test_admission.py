@@ -33,6 +33,7 @@ from food.gateway.services.auth.tokens import Tokens
 from food.gateway.transport import frames
 from food.gateway.transport.frames import frame
 from food.gateway.transport.peer import is_local_host
+from food.guardian.gateway_process import EXPIRED_PREFIX
 from food.shared.security import x509
 
 V4, V6 = "127.0.0.1", "::1"
@@ -445,4 +446,4 @@ def test_certificate_expiry_is_a_metric_and_logged_once_passed(certificates: Pat
     page = visit(lambda port: once(connect(port), "/metrics", "")[1], **closed(certificates, local="open"))
     (value,) = re.findall(r'^food_etcd_certificate_expiry_timestamp_seconds{parameter="etcd_cert"} (.*)', page, re.M)
     said = capfd.readouterr().err
-    assert float(value) == end and f"{listeners.WARNING_PREFIX}etcd_cert" in said and x509.format_date(end) in said
+    assert float(value) == end and f"{EXPIRED_PREFIX}etcd_cert expired on {x509.format_date(end)}" in said
