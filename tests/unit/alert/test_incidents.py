@@ -161,6 +161,17 @@ def test_every_mail_is_true_and_new_whatever_conditions_come_and_go(seed):
     cluster.run(SETTLED_S)
 
 
+def test_an_outage_that_returns_before_its_end_is_mailed_stays_one_outage():
+    cluster = Cluster()
+    for standing, seconds in [(True, 45), (False, 15), (True, SETTLED_S)]:
+        cluster.change([(PRIMARY, Code.COMMITS_UNANSWERED)] * standing)
+        cluster.run(seconds)
+    assert len(cluster.subjects) == 1
+    cluster.change([])
+    cluster.run(SETTLED_S)
+    assert len(cluster.subjects) == 2 and "RESOLVED: writes have resumed" in cluster.subjects[1]
+
+
 @plain_cases(1)
 @pytest.mark.parametrize("node", NODES[:2])
 def test_each_condition_on_its_own_gives_one_mail_when_it_begins_and_one_when_it_ends(node):
