@@ -126,7 +126,7 @@ PLACES = (
     Place("the log's port is taken", lambda n: taken(n, 0), GENERIC, f"{ADDRESS}:{PORT}"),
     Place("the peers' port is taken", lambda n: taken(n, 1), GENERIC, f"{ADDRESS}:{PORT + 1}"),
     Place("the clients' port is taken", lambda n: taken(n, 2), GENERIC, "`port`"),
-    Place("an address of another machine", with_parameters(address="192.0.2.1"), GENERIC, f"192.0.2.1:{PORT}"),
+    Place("an address of another machine", with_parameters(address="192.0.2.1"), GENERIC, "listen on 192.0.2.1:"),
     Place("loopback beside peers elsewhere", lambda n: nodes_listed(n, TWO, address=ADDRESS), GENERIC, "n2 (10.0.0.2)"),
     Place("Corosync's list without this node", lambda n: nodes_listed(n, {"n7": "127.0.3.7"}), GENERIC, "(n7)"),
     Place("Corosync's list is empty", tool("nodelist", Path.touch), GENERIC, "node list", 8_000),
