@@ -28,12 +28,14 @@ from support.waiting import eventually
 from food.pacemaker.tools import to_ascii
 from food.shared.parameters import RELOADABLE
 
+LIVING_PORT = PORT + 20  # that node may outlive the tests of its table
+
 
 @pytest.fixture(scope="module")
 def living(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
     """Provide a primary that keeps running through all tests of invalid parameters."""
     found = RealNode(tmp_path_factory.mktemp("living"))
-    found.environment["OCF_RESKEY_port"] = str(PORT + 20)  # it may outlive the tests of its table
+    found.environment["OCF_RESKEY_port"] = str(LIVING_PORT)
     found.up()
     with found.client() as client:
         client.put(b"before", b"the table")
@@ -46,7 +48,7 @@ def living(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
 
 class Wrong(NamedTuple):
     parameter: str
-    value: str
+    value: str  # {port} is the node's port
     words: str  # in the exit reason
     code: int = ARGUMENTS
     file: str | None = None  # content of the configuration file; {config} is its path
@@ -57,7 +59,7 @@ PARAMETERS = (
     Wrong("port", "many", "'many'"),
     Wrong("port", "-1", "'-1'"),
     Wrong("port", "９９９９", 4 * r"\uff19"),  # an exit reason is ASCII
-    Wrong("etcd_port", str(PORT + 2), f"{PORT} to {PORT + 2}"),
+    Wrong("etcd_port", "{port}", "{port} to "),
     Wrong("address", ":::1", "':::1'"),
     Wrong("address", "0.0.0.0", "'0.0.0.0'"),
     Wrong("address", "::", "'::'"),
@@ -105,8 +107,8 @@ def test_invalid_parameter_is_refused_by_name_and_stops_nothing(node: RealNode, 
     if wrong.file is not None:
         config.write_text(wrong.file)
         config.chmod(0o600)
-    broken = {f"OCF_RESKEY_{wrong.parameter}": wrong.value.format(config=config)}
-    refused(node, "validate-all", wrong.code, wrong.words, **broken)
+    broken = {f"OCF_RESKEY_{wrong.parameter}": wrong.value.format(config=config, port=PORT)}
+    refused(node, "validate-all", wrong.code, wrong.words.format(port=PORT), **broken)
     if wrong.parameter not in REPLACED and not wrong.words.startswith(REPLACED):
         refused(node, "start", wrong.code, wrong.words, **broken)
         logged = map(to_ascii, node.log.splitlines())
@@ -118,9 +120,10 @@ def test_invalid_parameter_is_refused_by_name_and_stops_nothing(node: RealNode, 
     left_nothing(node)
     assert living("monitor", **broken) == PROMOTED, "a probe looks at no parameter"
     before = len(living.log)
+    broken = {f"OCF_RESKEY_{wrong.parameter}": wrong.value.format(config=config, port=LIVING_PORT)}
     assert living("reload-agent", **broken) == OK, "another status would ban the node"
     if wrong.parameter in RELOADABLE:
-        eventually("the log names it", lambda: wrong.words in living.log[before:])
+        eventually("the log names it", lambda: wrong.words.format(port=LIVING_PORT) in living.log[before:])
 
 
 def test_a_stop_works_with_every_parameter_wrong(living: RealNode) -> None:
