@@ -247,7 +247,8 @@ class Store:
 
     def _load(self, node: str) -> Recovered:
         """Create or upgrade the tables if necessary, and return the store's content. Otherwise, this only reads."""
-        if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+        # A database that only seems to have no tables is damaged, and must not be taken for a new one.
+        if not self._db.tables() and self._db.execute("PRAGMA page_count").fetchone()[0] <= 1:
             self._db.begin_first_write()
             self._create()
         migrations.add_checksums(self._db, META_DEFAULTS, METADATA_PREFIX)

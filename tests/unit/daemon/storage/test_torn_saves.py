@@ -24,6 +24,7 @@ WAL_HEADER_BYTES = 32
 FRAME_HEADER_BYTES = 24
 FRAME_BYTES = FRAME_HEADER_BYTES + 4096
 WAL = "food.db-wal"
+EMPTIES_THE_SCHEMA = 2158732  # this seed's old sector sets the number of tables to 0
 
 
 @pytest.fixture
@@ -125,7 +126,7 @@ def contents(found):
     return entries_of(found.log), found.commit, found.state.rows, lost_saves(found)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(SEED + n, marks=only_long) for n in range(1, 30))])
+@pytest.mark.parametrize("seed", [0, EMPTIES_THE_SCHEMA, *(pytest.param(SEED + n, marks=only_long) for n in range(1, 30))])
 def test_an_old_sector_anywhere_in_an_unsynced_save_costs_at_most_that_save(store, seed):
     rng = Random(seed)
     state = State()
