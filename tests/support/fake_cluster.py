@@ -213,7 +213,7 @@ class FakeCluster:
 
 
 def delete_one_key_at_a_time(monkeypatch):
-    """Make the state refuse a deletion of several keys, so that the client falls back to batches of one key."""
+    """Make the state refuse a deletion of several keys, and the client use batches of one key."""
 
     def any_span(state, args, chosen):
         match args:
