@@ -304,7 +304,15 @@ def small(result: Result) -> str:
     paragraphs = [_small_table(result, "Three nodes", WAYS)]
     if _has_pair(result):
         paragraphs.append(_small_table(result, "Two nodes", PAIR_WAYS))
-    return "\n\n".join([*paragraphs, _rounds_note(result)])
+    times = ratio(_worst_time_ratio(result))
+    worst = f"By food's client or by gRPC, a request takes at most {times} times as long as in etcd."
+    return "\n\n".join([*paragraphs, f"{_rounds_note(result)} {worst}"])
+
+
+def _worst_time_ratio(result: Result) -> float:
+    systems = ["food", "gateway-grpc", *(PAIR_WAYS if _has_pair(result) else ())]
+    rates = [_beside_etcd(result, system, kind, clients) for system in systems for kind, clients in _stages(result)]
+    return 1 / min(rates)  # each client has one request outstanding, so its time is the inverse of the rate
 
 
 def tls(result: Result) -> str:
@@ -516,8 +524,8 @@ def _headline_pauses(results: Results) -> Iterator[list[str]]:
     if DEFAULT_PAUSES not in results or setups.ETCD_PAUSES not in results:
         return
     for event, label in README_EVENTS.items():
-        cells = [_seconds(_gaps_ms(results[part])[event]) for part in (DEFAULT_PAUSES, setups.ETCD_PAUSES)]
-        yield [f"Pause in writes {label}", *cells]
+        gaps_ms = (_gaps_ms(results[part])[event] for part in (DEFAULT_PAUSES, setups.ETCD_PAUSES))
+        yield [f"Pause in writes {label}", *(f"{statistics.median(samples):,.0f} ms" for samples in gaps_ms)]
 
 
 def _headline_latencies(results: Results) -> Iterator[list[str]]:
@@ -537,9 +545,7 @@ def _slower_tasks(results: Results) -> Iterator[str]:
     """Yield a phrase each for small requests and for bulk work, with food's worst ratio, if it is above 1."""
     small = []
     if found := results.get("small"):
-        systems = ["food", "gateway-grpc", *(PAIR_WAYS if _has_pair(found) else ())]
-        rates = [_beside_etcd(found, system, kind, clients) for system in systems for kind, clients in _stages(found)]
-        small.append(1 / min(rates))  # each client has one request outstanding, so its time is the inverse of the rate
+        small.append(_worst_time_ratio(found))
     if latency := results.get(ORDINARY_DISK, {}).get("latency"):
         small += [_latency_ratio(rounds_ms, README_SYSTEMS[0]) for rounds_ms in latency["medians_ms"].values()]
     if (worst := max(small, default=0)) > 1:

@@ -1,6 +1,7 @@
 """Tests the tables and plots that tests/bench/figures renders from raw results, and its handling of a failed part."""
 
 import json
+import re
 import runpy
 from pathlib import Path
 from xml.etree import ElementTree
@@ -166,13 +167,22 @@ def headline(results):
 def test_the_readme_has_one_table_with_the_default_setup_beside_etcd():
     assert [line for line in tables.block("headline", RESULTS).splitlines() if line.startswith("| ")] == [
         "| Median | food, two nodes | etcd, three members |",
-        "| Pause in writes when a node loses power | 1.7 s | 1.3 s |",
-        "| Pause in writes when the daemon is killed | 0.26 s | 1.2 s |",
-        "| Pause in writes in a planned move | 0.15 s | 0.020 s |",
-        "| Pause in writes in a rolling restart | 0.18 s | 0.060 s |",
+        "| Pause in writes when a node loses power | 1,700 ms | 1,300 ms |",
+        "| Pause in writes when the daemon is killed | 260 ms | 1,200 ms |",
+        "| Pause in writes in a planned move | 150 ms | 20 ms |",
+        "| Pause in writes in a rolling restart | 180 ms | 60 ms |",
         "| Latency of a write, with one writer | 38 ms | 30 ms |",
         "| Latency of a lease renewal, beside 8 writers | 20 ms | 10 ms |",
     ]
+
+
+def test_each_of_the_readmes_figures_is_also_on_the_page():
+    def numbers(text):
+        return {*re.findall(r"\d+(?:[.,]\d+)*", text)}
+
+    performance = (ROOT / "README.md").read_text().partition("## Performance")[2].partition("\n## ")[0]
+    assert set() < numbers(performance) <= numbers((ROOT / PAGE).read_text())
+    assert numbers(headline(RESULTS)) <= numbers(tables.filled(PAGE, (ROOT / PAGE).read_text(), RESULTS))
 
 
 def test_the_readme_names_each_version():
