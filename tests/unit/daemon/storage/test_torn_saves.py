@@ -126,7 +126,9 @@ def contents(found):
     return entries_of(found.log), found.commit, found.state.rows, lost_saves(found)
 
 
-@pytest.mark.parametrize("seed", [0, EMPTIES_THE_SCHEMA, *(pytest.param(SEED + n, marks=only_long) for n in range(1, 30))])
+@pytest.mark.parametrize(
+    "seed", [0, EMPTIES_THE_SCHEMA, *(pytest.param(SEED + n, marks=only_long) for n in range(1, 30))]
+)
 def test_an_old_sector_anywhere_in_an_unsynced_save_costs_at_most_that_save(store, seed):
     rng = Random(seed)
     state = State()
