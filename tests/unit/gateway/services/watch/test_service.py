@@ -21,6 +21,7 @@ from food.gateway.proto.messages import SCHEMAS, Message, encode
 from food.gateway.services.watch import feed as watch_feed
 from food.gateway.services.watch import history as watch_history
 from food.gateway.services.watch import stream as watch_stream
+from food.gateway.services.watch.events import charged_bytes_of_deletion
 from food.gateway.services.watch.service import Watches
 from food.gateway.services.watch.stream import QUEUE_BYTES_MAX, Watcher
 from food.gateway.transport.http1 import Http1
@@ -501,6 +502,30 @@ def test_a_revision_that_is_too_large_for_a_reply_is_fetched_in_parts(monkeypatc
         assert [len(found[watch_id]["events"]) for watch_id in (0, 1)] == [2, 1]
         await state.write("del", b"k/a")
         assert await events(client.stream, 2) == [(b"k/a", None)] * 2
+
+    running(test)()
+
+
+@pytest.mark.parametrize("is_resumed", [False, True], ids=["live", "resumed"])
+@pytest.mark.parametrize("deleted_count", [0, 1, 2])
+def test_only_deleted_keys_can_make_a_revision_in_parts_exceed_the_memory(deleted_count, is_resumed, monkeypatch):
+    monkeypatch.setattr(core_watches, "REPLY_BYTES_MAX", 1_500)
+    deleted, written = [b"k/a", b"k/b"][:deleted_count], [b"k/c", b"k/d"]
+
+    async def test(on, state):
+        on.history._events_bytes_max = charged_bytes_of_deletion([b"k/a"])
+        before, *_ = await state.write("txn", [], [["put", key, b"", 0] for key in (b"k/a", b"k/b")], [])
+        client = Client(on)
+        if not is_resumed:
+            await client.create(**PREFIX)
+        ops = [["del", key] for key in deleted] + [["put", key, bytes(1_000), 0] for key in written]
+        await state.write("txn", [], ops, [])
+        if is_resumed:
+            await client.create(**PREFIX, start_revision=before + 1)
+        if deleted_count > 1:
+            assert (await anext(client.stream))["compact_revision"] == before + 2
+        else:
+            assert [key for key, _ in await events(client.stream, 1)] == deleted + written
 
     running(test)()
 
