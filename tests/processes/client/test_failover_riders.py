@@ -18,6 +18,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import FoodError, OutcomeUnknown, Unavailable, aio
+from food.client.connection import SILENT_PORT
 from food.client.discovery import STATUS_FRESH_S
 from food.client.retry import Request, Requester
 from food.foodctl.command_line import main
@@ -64,7 +65,7 @@ def test_timeout_names_the_failover_after_loss_of_the_primary(pair: Cluster) -> 
     eventually(
         "foodctl names the failover", lambda: words in pair.foodctl("--timeout", 0.5, "put", "k", "v", code=3).err
     )
-    only_lost_node = wait_for_error(pair, "cannot tell", "n1", timeout_s=1.3)
+    only_lost_node = wait_for_error(pair, SILENT_PORT, "n1", timeout_s=1.3)  # its kernel still accepts connections
     assert type(only_lost_node) is Unavailable and FAILOVER not in str(only_lost_node)
 
 
