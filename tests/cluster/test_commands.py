@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 from cluster.gates import Gates
+from cluster.impatience.plan import HARD, hard_value
 from cluster.impatience.timeline import Timeline
 from cluster.monitoring import wait_check
 from cluster.nemesis.faults import coordinator
@@ -23,8 +24,7 @@ from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-HARD = "etcd_progress_s"  # a parameter that needs a restart
-VALUES = itertools.count(700)
+VALUES = map(hard_value, itertools.count(1))
 HOUR_FOR_EACH_ACTION = (
     """cibadmin -Q -o resources | sed -E 's/timeout="[0-9]+s"/timeout="1h"/' | cibadmin -Rpo resources"""
 )
@@ -81,7 +81,7 @@ def resource(pair, *words, node=None):
 
 
 def update(pair) -> str:
-    value = str(next(VALUES))
+    value = next(VALUES)
     resource(pair, "-p", HARD, "-v", value)
     return value
 

@@ -89,7 +89,9 @@ class Oracle:
     def _outdated(self) -> list[str]:
         found = self.lab.run(self.cluster.on()[0], ["crm_resource", "-r", RESOURCE, "-g", HARD], check=False)
         wanted = found.stdout.strip()
-        return [node for node in self.lab.nodes if wanted.isdigit() and wanted != self.cluster.runs_with(node, HARD)]
+        return [
+            node for node in self.lab.nodes if wanted.startswith("/") and wanted != self.cluster.runs_with(node, HARD)
+        ]
 
     def check_no_unexplained_failure(self, played: Round, victim: str) -> None:
         """Check that the round's fault explains every failure. Reads the log, since a cleanup erases fail counts.

@@ -31,7 +31,7 @@ MOVES = (
 )
 NO_CONSTRAINTS = "cibadmin --delete-all --force --xpath //rsc_location"
 AFTER_RESTART = "pcs resource enable food-clone; crm_resource --clear -r food-clone"  # what Ctrl-C leaves behind
-HARD, SOFT = "etcd_progress_s", "history_mib"  # a parameter that needs a restart, and one that is reloaded
+HARD, SOFT = "data_dir", "history_mib"  # a parameter that needs a restart, and one that is reloaded
 WEIGHTS = {
     "cleanup": 5,
     "restart": 1,
@@ -93,6 +93,11 @@ class Round(NamedTuple):
         return False
 
 
+def hard_value(number: int) -> str:
+    """Return another spelling of the default data directory. To Pacemaker, that is a new value."""
+    return f"/var/lib/food/{'./' * number}food"
+
+
 def plan(seed: int, number: int) -> Round:
     rng = random.Random(f"{seed}/{number}")
     steps: list[Step] = []
@@ -134,7 +139,7 @@ def _commands(kind: str, rng: random.Random) -> tuple[str, ...]:
         "maintenance": rng.choice([whole_cluster, (f"pcs node maintenance {node}", f"pcs node unmaintenance {node}")]),
         "unmanage": ("pcs resource unmanage food-clone", "pcs resource manage food-clone"),
         "move": (rng.choice([*MOVES, f"pcs resource ban food-clone {node}"]), NO_CONSTRAINTS),
-        "update": (f"pcs resource update food {HARD}={value}{wait}", ""),
+        "update": (f"pcs resource update food {HARD}={hard_value(value % 10 + 1)}{wait}", ""),
         "reload": (f"pcs resource update food {SOFT}={value}{wait}", ""),
         "reboot": (f"{SHUT_DOWN} {node}", f"{BOOT} {node}"),
         "recreate": ("pcs resource delete food-clone", CREATE),

@@ -26,6 +26,7 @@ from support.processor_time import ProcessorTime, is_overdue
 from support.setups import Setup
 
 # No round stalls a process or cuts a link. So a busy machine must not look as if one had.
+STATE_FILE = f"Stateful-{RESOURCE}.state"
 TOKEN_MS = 3_000
 PATIENT = "watchdog_ms=15000", "isolation_ms=15000"
 RATE = 5  # requests per client and second
@@ -175,7 +176,7 @@ class ImpatientOperator:
         """
         command = self._create if step.command == plan.CREATE else step.command
         if self.stateful:  # Stateful's equivalents: another spelling of its state file, and a reloadable parameter
-            command = re.sub(rf"{plan.HARD}=(\d+)", lambda found: f"state={_state_file(int(found[1]))}", command)
+            command = re.sub(rf"{plan.HARD}=/var/lib/food/([./]+)food", rf"state=/run/\1{STATE_FILE}", command)
             command = command.replace(plan.SOFT, "notify_delay")
         if step.interrupt_s:
             command = f"env --default-signal=INT timeout --signal=INT {step.interrupt_s} sh -c {shlex.quote(command)}"
@@ -238,7 +239,3 @@ class ImpatientOperator:
         else:
             self.cluster.settle()
             self.deployment.set_up_food(*PATIENT)
-
-
-def _state_file(value: int) -> str:
-    return f"/run/{'./' * (value % 10 + 1)}Stateful-{RESOURCE}.state"
