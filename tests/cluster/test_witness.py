@@ -7,7 +7,7 @@ import time
 
 import pytest
 from cluster import witness_host
-from cluster.operations import assert_clean, check_loads, new_cluster
+from cluster.operations import Cluster, assert_clean, check_loads, new_cluster
 from cluster.page_reader import code_blocks
 from cluster.pairs import (
     BLOCKED_WRITES_S,
@@ -133,10 +133,14 @@ def test_a_deleted_resource_that_is_created_with_another_clusters_witness_file_d
     pair.foodctl(*second, "witness=", code=0)
     pair.sh("n1", "pcs resource delete second")
     cluster_id = pair.wait_status("n1")["cluster"]
+    assert "belongs to another cluster" in pair.foodctl(*second, f"witness={witness.FILE}", code=REFUSED).err
+    recreated = Cluster(lab, resource="second", client_port=10_004)
+    pair.sh("n1", f"pcs resource create second ocf:food:food port=10002 witness={witness.FILE} promotable")
     try:
-        failed = pair.foodctl(*second, f"witness={witness.FILE}", code=OUTCOME_UNKNOWN)
-        print(failed.out, failed.err)
-        assert "has no record of this cluster" in failed.err
+        recreated.wait_primary_not()
+        pair.operator("crm_resource", "--wait")
+        pair.wait(lambda: any(recreated.shows(node, Code.WITNESS_RECORD_LOST) for node in pair.hosts), "the warning")
+        assert witnesses(recreated) == [None, None]
         assert cluster_id in lab.run_client(["food", "witness", "list", witness.DIRECTORY]).stdout
         pair.foodctl("--id", "food", "check", code=0)
 
