@@ -164,7 +164,8 @@ def test_every_command_prints_json(
 ) -> None:
     known = {name for name, command in subcommands.commands(parser()) if not subcommands.subcommands(command)}
     need_pacemaker = {"doctor", "drill", "reinit", "restart", "setup", "switchover"}  # other tests read their JSON
-    assert ASKED.keys() == known - need_pacemaker
+    tested_elsewhere = {"witness", "user credentials"}  # test_witness_command.py and test_credentials.py read theirs
+    assert ASKED.keys() == known - need_pacemaker - tested_elsewhere
     monkeypatch.setattr(users, "local_socket", lambda _: cluster["n1"].socket_path)
     if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
         monkeypatch.setattr(collect, "collect", lambda: [("versions", collect.versions())])
