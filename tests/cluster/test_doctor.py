@@ -19,7 +19,7 @@ from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean, ne
 from cluster.pairs import victim_and_survivor, wait_served
 from lab import Lab, initial_files, layout
 from lab.witness import start_quorum_device
-from support.certificates import issue
+from support.certificates import SHARED_ADDRESS, issue
 from support.marks import only_long
 
 from food import PREVIOUS_RELEASE
@@ -360,8 +360,9 @@ def test_different_versions(pair: Cluster) -> None:
 
 @only_long
 def test_a_certificate_near_its_end_and_an_open_etcd_port(pair: Cluster, tmp_path: Path) -> None:
-    issue(tmp_path, "127.0.0.1")  # for two days
+    issue(tmp_path, SHARED_ADDRESS)  # for two days
     lasting = ["openssl", "req", "-x509", "-key", "node.key", "-subj", "/CN=node", "-days", "90", "-out", "new.pem"]
+    lasting += ["-addext", f"subjectAltName=IP:{SHARED_ADDRESS}"]  # food warns of a certificate for no node
     subprocess.run(lasting, cwd=tmp_path, check=True)
     for node in pair.hosts:
         for name in ("node.pem", "node.key", "new.pem"):
