@@ -226,11 +226,13 @@ async def use_asyncio_client(endpoints, random, check):
             async with asyncio.timeout(cancel_after_s):
                 food.timeout_s = random.choice(TIMEOUTS_S)
                 result = operation(food, lease)
-                if hasattr(result, "__aenter__"):
+                if hasattr(result, "__anext__"):
+                    await anext(result)
+                elif hasattr(result, "__aenter__"):
                     async with result:
                         pass
                 else:
-                    await (anext(result) if hasattr(result, "__anext__") else result)
+                    await result
 
     async with aio.Client(endpoints, timeout_s=HANG_TIMEOUT_S) as food, food.lease() as lease:
         delays_s = 0, 0.002, 0.02, SHORT_TIMEOUT_S
