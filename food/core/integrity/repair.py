@@ -2,7 +2,8 @@
 
 Invariant: food never overwrites, discards or quarantines the last copy that it can verify. So the process, and with it
 the copy in memory, ends only once the disk has been verified or could not be repaired. And a store is quarantined only
-if both copies are damaged, and the peers hold every committed entry.
+if both copies are damaged, and the peers hold every committed entry. A finding on disk can become outdated, so the disk
+is verified once more before it is given up.
 
 The shell (the daemon or the simulator) carries out the action, updates the verdicts, and asks again.
 """
@@ -18,7 +19,8 @@ class Verdict(Enum):
     UNCHECKED = auto()  # not verified since the other copy was found damaged
     INTACT = auto()
     DAMAGED = auto()
-    UNREPAIRABLE = auto()  # only for the disk: it still does not verify after a repair
+    REPAIR_FAILED = auto()  # only for the disk: it was found damaged, and no new database could be written
+    UNREPAIRABLE = auto()  # only for the disk: it still does not verify after a repair, whether that failed or not
 
 
 class Action(Enum):
@@ -33,19 +35,25 @@ class Action(Enum):
     STOP = auto()  # exit and move nothing: only an operator can salvage what is left
 
 
+DAMAGE_VERDICTS = (Verdict.DAMAGED, Verdict.REPAIR_FAILED, Verdict.UNREPAIRABLE)
+
 # (memory, disk): the action if the peers hold every committed entry, and the action if they may not.
 ACTIONS = {
     (Verdict.UNCHECKED, Verdict.UNCHECKED): (Action.NOTHING, Action.NOTHING),
     (Verdict.UNCHECKED, Verdict.INTACT): (Action.NOTHING, Action.NOTHING),
     (Verdict.UNCHECKED, Verdict.DAMAGED): (Action.VERIFY_MEMORY, Action.VERIFY_MEMORY),
+    (Verdict.UNCHECKED, Verdict.REPAIR_FAILED): (Action.VERIFY_MEMORY, Action.VERIFY_MEMORY),
     (Verdict.UNCHECKED, Verdict.UNREPAIRABLE): (Action.VERIFY_MEMORY, Action.VERIFY_MEMORY),
     (Verdict.INTACT, Verdict.UNCHECKED): (Action.NOTHING, Action.NOTHING),
     (Verdict.INTACT, Verdict.INTACT): (Action.NOTHING, Action.NOTHING),
     (Verdict.INTACT, Verdict.DAMAGED): (Action.REPAIR_DISK, Action.REPAIR_DISK),
-    (Verdict.INTACT, Verdict.UNREPAIRABLE): (Action.NOTHING, Action.NOTHING),  # the peers' disks may be failing too
+    (Verdict.INTACT, Verdict.REPAIR_FAILED): (Action.NOTHING, Action.NOTHING),  # the peers' disks may be failing too
+    (Verdict.INTACT, Verdict.UNREPAIRABLE): (Action.NOTHING, Action.NOTHING),
     (Verdict.DAMAGED, Verdict.UNCHECKED): (Action.VERIFY_DISK, Action.VERIFY_DISK),
     (Verdict.DAMAGED, Verdict.INTACT): (Action.RELOAD, Action.RELOAD),
     (Verdict.DAMAGED, Verdict.DAMAGED): (Action.REPAIR_DISK, Action.REPAIR_DISK),  # different rows may be affected
+    # A save since the finding may have replaced the damaged part. The disk would then be the last good copy.
+    (Verdict.DAMAGED, Verdict.REPAIR_FAILED): (Action.VERIFY_DISK, Action.VERIFY_DISK),
     (Verdict.DAMAGED, Verdict.UNREPAIRABLE): (Action.FETCH_FROM_PEER, Action.STOP),
 }
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.core.integrity.memory_scrubber import STEP_BYTES, URGENT_STEP_BYTES
-from food.core.integrity.repair import Action, Verdict, decide
+from food.core.integrity.repair import DAMAGE_VERDICTS, Action, Verdict, decide
 from food.core.memory_budget import MIB
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica, StoreUnusable
@@ -134,14 +134,14 @@ class Scrubber:
     def _next_action(self, now_ms: int) -> Action:
         if self._memory.damage:
             return decide(Verdict.DAMAGED, self._disk_verdict, self._replica.peer_has_copy(now_ms))
-        if self._disk_verdict is Verdict.UNREPAIRABLE and now_ms >= self._retry_ms:
+        if self._disk_verdict is Verdict.REPAIR_FAILED and now_ms >= self._retry_ms:
             self._disk_verdict = Verdict.DAMAGED
         return decide(Verdict.INTACT if self._is_memory_intact else Verdict.UNCHECKED, self._disk_verdict, False)
 
     def _on_snapshot_installed(self) -> None:
         """Check the disk again before giving it up, because the snapshot has replaced the data in both copies."""
         self._state = weakref.ref(self._local.state)
-        if self._memory.damage and self._disk_verdict is Verdict.UNREPAIRABLE:
+        if self._memory.damage and self._disk_verdict in (Verdict.REPAIR_FAILED, Verdict.UNREPAIRABLE):
             self._disk_verdict, self._repair_failure = Verdict.UNCHECKED, None
             self._check_attempts, self._is_rewritten_for_restart = 0, False
 
@@ -156,7 +156,8 @@ class Scrubber:
             self._begin_rewriting_history()  # a damaged old value may have been saved there
         if self._disk.is_waiting and (outcome := self._disk.poll()):
             self._on_disk_outcome(outcome)
-        if segments.disk_damage:
+        # The sweep never withdraws its finding, which must not override a later check of the disk.
+        if segments.disk_damage and self._disk_verdict is Verdict.UNCHECKED:
             self._on_disk_damage(f"{self._store.path} is corrupt: {segments.disk_damage}")
 
     def _on_disk_outcome(self, outcome: Outcome) -> None:
@@ -172,12 +173,15 @@ class Scrubber:
             self._on_disk_damage(outcome.damage)
         elif self._check_attempts:
             self._disk_verdict = Verdict.INTACT
+            self._repair_failure = None
         else:
             self._disk_checked_s = time.monotonic()
             self._on_pass_completed()
 
     def _on_disk_damage(self, text: str) -> None:
-        if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
+        if self._disk_verdict is Verdict.REPAIR_FAILED:  # the last check has confirmed the earlier finding
+            self._disk_verdict = Verdict.UNREPAIRABLE
+        if self._disk_verdict in DAMAGE_VERDICTS:
             return
         self._write_watermark()
         self._record.add_finding(DISK, text)
@@ -254,7 +258,8 @@ class Scrubber:
         disk = self._disk
         if not self._check_attempts or not disk.is_running:
             if self._check_attempts >= CHECK_ATTEMPTS_MAX:
-                self._disk_verdict = Verdict.INTACT
+                was_found_damaged = self._disk_verdict is Verdict.REPAIR_FAILED
+                self._disk_verdict = Verdict.UNREPAIRABLE if was_found_damaged else Verdict.INTACT
                 return
             self._check_attempts += 1
             disk.close()  # the check "start" imports more, and an upgrade may have replaced an old process's files
@@ -318,8 +323,9 @@ class Scrubber:
     def _on_repair_failed(self, failure: CannotRewrite) -> None:
         if str(failure) != str(self._repair_failure):
             self._logger.error(f"damage not repaired: {self._store.path} cannot be written again: {failure}")
-        self._rewrite, self._repair_failure, self._disk_verdict = None, failure, Verdict.UNREPAIRABLE
-        self._rewrite_attempts, self._retry_ms = 0, self._now_ms + REPAIR_RETRY_MS
+        self._rewrite, self._repair_failure, self._disk_verdict = None, failure, Verdict.REPAIR_FAILED
+        self._rewrite_attempts = self._check_attempts = 0
+        self._retry_ms = self._now_ms + REPAIR_RETRY_MS
 
     # --- Exits ---
 
@@ -369,7 +375,7 @@ class Scrubber:
         """
         self._disk.close()
         self._abandon_rewrite()
-        database, is_damaged = self._store.database, self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE)
+        database, is_damaged = self._store.database, self._disk_verdict in DAMAGE_VERDICTS
         with feeding_watchdog(database):
             if self._local.needs_state_load or (not is_damaged and database.complete_moved_file()):
                 return error
@@ -433,7 +439,7 @@ class Scrubber:
             self._record.position = self._disk.position
         if self._disk_verdict is Verdict.UNCHECKED and (damage := self._find_damage_before_stop()):
             self._on_disk_damage(damage)
-        if self._disk_verdict in (Verdict.DAMAGED, Verdict.UNREPAIRABLE):
+        if self._disk_verdict in DAMAGE_VERDICTS:
             self._write_watermark()  # there may have been saves since the finding
             try:
                 self._rewrite_at_once()
