@@ -131,11 +131,16 @@ class StallController(Controller):
     # Job results
 
     def on_successor_plan(self, job: Job, result: JobResult, now: float) -> None:
-        """Record whether Pacemaker would promote none of the peers."""
+        """Record whether Pacemaker would promote none of the peers.
+
+        A query that has timed out is repeated, until the watchdog's extended timeout. The load that stalls the daemon
+        also slows the scheduler, and in maintenance mode nobody would start a killed primary again.
+        """
         if job is not self._running_query:
             return
         self._running_query = None
-        self._peers_unpromotable = not may_have_successor(result, self._instance)
+        if result.status >= 0:
+            self._peers_unpromotable = not may_have_successor(result, self._instance)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Handle a node's promotion score, read to decide whether other nodes could replace the stalled daemon.

@@ -256,3 +256,15 @@ def test_a_cancelled_query_of_the_bans_is_repeated_and_its_late_result_ignored()
     stall.on_job_cancelled(query)
     stall.on_successor_plan(query, JobResult(True, {"promoted": []}, 0, ""), now)
     assert [query.kind, *(job.kind for job in stall.jobs(now))] == ["get_stall_successor"] * 2
+
+
+def test_a_scheduler_that_times_out_is_asked_again():
+    reconciler = Guardians(2).run(BEGIN_S).of["n1"]
+    stall, now = next(one for one in reconciler._controllers if type(one) is StallController), BEGIN_S + LIMIT_S
+    stall.set_stalled(True, now)
+    for result in (JobResult(False, None, -9, "timed out"), JobResult(True, {"promoted": []}, 0, "")):
+        (query,) = stall.jobs(now)
+        assert query.kind == "get_stall_successor"
+        stall.on_job_started(query, now)
+        stall.on_successor_plan(query, result, now)
+    assert not [*stall.jobs(now)] and not stall.may_kill(now + LIMIT_S)
