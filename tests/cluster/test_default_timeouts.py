@@ -41,6 +41,7 @@ def test_a_lock_an_election_a_watch_and_a_write_outlast_power_losses(
     figures("failover_s", pair.wait_status("n1")["failover_s"], "s")
     wrap_fence_agent(pair, pair.backups()[0], takes_s=FENCE_DEVICE_S)
     with ExitStack() as stack:
+        (here / "output").touch(0o600)  # or foodctl would say that it has made the file private
         output = stack.enter_context((here / "output").open("a"))
 
         def foodctl(*words: str) -> subprocess.Popen:
